@@ -59,8 +59,11 @@ pub struct Topology {
     pub admit: Admit,
     /// The configuration of the cluster: a file or a folder.
     pub(crate) config: Option<Spanned<PathBuf>>,
-    /// Whether the lab takes its machines, racks and subnets from that configuration.
-    twin: Option<Spanned<bool>>,
+    /// Whether the lab takes its machines, racks and subnets from that configuration, or a list of the machines to take.
+    twin: Option<Spanned<toml::Value>>,
+    /// The machines of that configuration that a twin leaves out.
+    #[serde(skip)]
+    pub left_out: Vec<String>,
     /// The kinds of addresses, if the lab writes the configuration.
     pub(crate) network: Option<Spanned<Network>>,
     /// Images to build, by name.

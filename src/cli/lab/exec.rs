@@ -2,6 +2,7 @@
 
 use std::fs::File;
 use std::io::{BufRead, BufReader, Seek, Write};
+use std::process::Command;
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, ensure};
@@ -22,6 +23,8 @@ struct Job<'a> {
     lab: &'a Client,
     command: &'a [String],
     within: Option<Duration>,
+    /// Whether it runs outside of the lab, with only the environment of its host.
+    is_online: bool,
 }
 
 /// Runs a command on the nodes that match `pattern`; on hosts only if no machine does. Returns the highest exit status.
@@ -30,8 +33,9 @@ pub(super) fn run(
     pattern: &str,
     command: &[String],
     within: Option<Duration>,
+    is_online: bool,
 ) -> anyhow::Result<i32> {
-    let job = Job { lab, command, within };
+    let job = Job { lab, command, within, is_online };
     if !pattern.contains('*') {
         let node = lab.node(pattern)?;
         // Only the first attempt has the terminal.
@@ -108,6 +112,7 @@ impl Job<'_> {
         longest: Option<Duration>,
         output: Option<&CapturedOutput>,
     ) -> anyhow::Result<i32> {
+        ensure!(!self.is_online, "--online is for hosts, and {name} is a machine");
         let words = self.command.iter().map(String::as_str);
         let line = shlex::try_join(words).context("a command must not contain NUL")?;
         let seconds = longest.unwrap_or(LONGEST).as_secs().max(1);
@@ -132,7 +137,12 @@ impl Job<'_> {
     ) -> anyhow::Result<i32> {
         // Each power cycle gives it another namespace.
         let node = self.lab.node(name)?;
-        let mut words = self.lab.enter(&node, if longest.is_some() { "timeout" } else { "env" })?;
+        let program = if longest.is_some() { "timeout" } else { "env" };
+        let mut words = self.lab.enter(&node, program)?;
+        if self.is_online {
+            words = Command::new(program);
+            words.envs(&node.environment);
+        }
         words.args(longest.map(|longest| longest.as_secs().max(1).to_string())).args(self.command);
         if let Some(output) = output {
             words.stdout(output.stdout.try_clone()?).stderr(output.stderr.try_clone()?);

@@ -5,7 +5,7 @@ use std::path::Path;
 use std::process::Command;
 
 use anyhow::{Context, bail, ensure};
-use config::configuration::folder;
+use config::configuration::{folder, names};
 use fabric::store::{Store, StoreOptions};
 use fabric::trust::Arch;
 use image::oci::ImageSource;
@@ -45,7 +45,12 @@ pub(super) fn fabric(topology: &Topology, folder: &Path, home: &Path) -> anyhow:
         // All programs of this lab are the user's own.
         return Ok(());
     }
-    configure(topology, home)
+    configure(topology, home)?;
+    if topology.left_out.is_empty() {
+        return Ok(());
+    }
+    // Otherwise `status` and rollouts would miss them.
+    operate(home, &["mark", "off", &names::fold(topology.left_out.iter().map(String::as_str))], &[])
 }
 
 /// Builds the minimal image under each name and version that the configuration has.

@@ -49,6 +49,9 @@ pub(super) enum Step {
         /// Retry until it succeeds or this timeout expires
         #[arg(long, value_name = "TIME", value_parser = time::duration)]
         within: Option<Duration>,
+        /// On a host: use this computer's network, as `image build` must
+        #[arg(long)]
+        online: bool,
         #[arg(required = true, last = true, value_name = "COMMAND")]
         command: Vec<String>,
     },
@@ -196,7 +199,9 @@ impl Step {
                 eprintln!("{}: {}", nodes.join(" "), format!("{state:?}").to_lowercase());
                 return Ok(0);
             }
-            Self::Exec { node, within, command } => return exec::run(lab, node, command, *within),
+            Self::Exec { node, within, online, command } => {
+                return exec::run(lab, node, command, *within, *online);
+            }
             Self::Screen(args) => return screen::run(lab, args).map(|()| 0),
             Self::Site(args) => return site::run(lab, args).map(|()| 0),
             Self::Expect { figure, node, at_most, at_least } => {
@@ -222,6 +227,7 @@ impl Step {
         match self {
             Self::Power { action: Power::Hang | Power::Resume, nodes } => all(nodes, &["machine"]),
             Self::Power { nodes, .. } | Self::Wait { nodes, .. } => all(nodes, NODES),
+            Self::Exec { node, online: true, .. } => vec![(node, &["host"])],
             Self::Exec { node, .. } => vec![(node, NODES)],
             Self::Screen(args) => vec![(&args.node, &["machine"])],
             Self::Site(_) => Vec::new(),

@@ -26,7 +26,7 @@ use anyhow::{Context, bail};
 use model::agent_command::AgentCommand;
 use model::event::{Event, Record};
 use model::node_options::NodeConfig;
-use model::paths::{CONFIG, PROGRAM};
+use model::paths::{CONFIG, PROGRAM, STATE};
 use nix::poll::{PollFd, PollFlags, poll};
 use nix::sys::signal::{SigSet, Signal, kill};
 use nix::sys::signalfd::{SfdFlags, SignalFd};
@@ -47,6 +47,8 @@ pub(super) const EVENTS: &str = "/dev/ttyS1";
 pub(crate) const RESET: &str = "reset";
 /// Longest wait, in milliseconds. The uptime changes after each.
 const TICK: u16 = 1000;
+/// The pause before a node that has failed starts again, as in its unit.
+const RESTART_PAUSE: Duration = Duration::from_secs(2);
 /// How long the node may take to end at a shutdown.
 const STOP_TIMEOUT: Duration = Duration::from_secs(10);
 
@@ -94,12 +96,14 @@ struct Init {
     uptime: Uptime,
     /// The signal that has begun a shutdown, and when.
     shutdown: Option<(Signal, Instant)>,
+    /// Whether the first stage is over, so that the node is a service.
+    has_booted: bool,
 }
 
 /// Runs the machine that the `file` describes, until it switches itself off.
 ///
 /// # Errors
-/// If this is no process 1, if the machine cannot be made, or if its node ends.
+/// If this is no process 1, if the machine cannot be made, or if its node ends for good.
 pub fn run(file: &Path) -> anyhow::Result<()> {
     anyhow::ensure!(std::process::id() == 1, "only a lab runs this command");
     let setup: Setup = serde_json::from_slice(&std::fs::read(file)?)?;
@@ -122,6 +126,7 @@ pub fn run(file: &Path) -> anyhow::Result<()> {
     nix::unistd::chroot(SYSROOT).and_then(|()| nix::unistd::chdir("/")).context("cannot enter the root")?;
     writeln!(init.console, "the system is configured; a light machine starts no init")?;
     init.events.write(&Event::HandedOver { init: String::new() })?;
+    init.has_booted = true;
     init.wait_for(|_| None)
 }
 
@@ -150,7 +155,7 @@ impl Init {
             commands: child.stdin.take().context("the node has no input")?,
             events: BufReader::new(child.stdout.take().context("the node has no output")?),
         };
-        Ok(Self { events, console, agent, shell, signals, uptime, shutdown: None })
+        Ok(Self { events, console, agent, shell, signals, uptime, shutdown: None, has_booted: false })
     }
 
     fn phase(&self, name: &str) -> anyhow::Result<()> {
@@ -223,7 +228,23 @@ impl Init {
             }
             self.shell.finish(pid, status, &self.events)?;
         }
-        agent_status.map_or(Ok(()), |status| self.end(status))
+        match agent_status {
+            None => Ok(()),
+            Some(status) if status != 0 && self.has_booted && self.shutdown.is_none() => self.restart(status),
+            Some(status) => self.end(status),
+        }
+    }
+
+    /// Starts the node again, which has failed with this `status`.
+    fn restart(&mut self, status: i32) -> anyhow::Result<()> {
+        writeln!(self.console, "the node has ended with status {status}, and starts again")?;
+        std::thread::sleep(RESTART_PAUSE);
+        let mut command = confine::command(PROGRAM);
+        command.args(["agent", "--take-over", STATE]);
+        command.stdin(Stdio::null()).stdout(Stdio::null()).stderr(self.console.try_clone()?);
+        let child = command.spawn().context("cannot start the node")?;
+        self.agent.pid = Pid::from_raw(child.id().cast_signed());
+        Ok(())
     }
 
     /// Ends the machine, whose node has ended with this `status`. Returns only an error.

@@ -7,6 +7,7 @@ use netlab::{Missing, Uefi, missing, missing_file};
 
 use super::Topology;
 use super::secure_boot::SecureBoot;
+use super::twin::DHCP_SERVER;
 
 /// Something that a lab may use.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -133,7 +134,7 @@ impl Topology {
             Feature::Bmc => machines().any(|machine| self.bmc_of(machine).is_some()),
             Feature::Redfish => machines().any(|machine| self.bmc_of(machine) == Some(Protocol::Redfish)),
             Feature::Router => self.router.is_some(),
-            Feature::Site => self.site.is_some(),
+            Feature::Site => self.site.is_some() || self.is_twin() && self.host.contains_key(DHCP_SERVER),
             Feature::Arm64 => self.has_arm64(),
             Feature::Ssh => false,
         };

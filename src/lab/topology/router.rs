@@ -33,6 +33,10 @@ impl RouterSection {
     pub(super) fn new(relay_to: Spanned<OneOrMany<String>>) -> Self {
         Self { relay_to }
     }
+
+    pub(super) fn relay_also_to(&mut self, host: &str) {
+        self.relay_to.get_mut().0.push(host.to_owned());
+    }
 }
 
 impl Topology {
@@ -50,6 +54,11 @@ impl Topology {
         };
         let named = self.switch.values().find(has_it).and_then(|switch| switch.router);
         named.unwrap_or(Ipv4Addr::from_bits(subnet.network().to_bits() + 1))
+    }
+
+    /// Returns the router's address in `subnet`, if the lab has a router.
+    pub(super) fn gateway_of(&self, subnet: Ipv4Net) -> Option<Ipv4Addr> {
+        self.router.is_some().then(|| self.router_of(subnet))
     }
 
     fn subnet_at(&self, switch: &str) -> Option<Ipv4Net> {

@@ -2,7 +2,7 @@
 //!
 //! It adds the sections that the file lacks. A section of the file with the same name keeps its own fields.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::{BTreeMap, BTreeSet, HashSet};
 use std::net::Ipv4Addr;
 use std::ops::Range;
 
@@ -13,6 +13,7 @@ use toml::Spanned;
 
 use super::check::Mistakes;
 use super::router::{ROUTER, RouterSection};
+use super::site::LEASE_FILE;
 use super::{HostSection, MachineSection, SettingsSource, SwitchSection, Topology};
 
 /// The environment variable that a twin sets on its hosts. Commands there use stand-ins for secrets.
@@ -20,6 +21,8 @@ pub const IN_TWIN: &str = "BOOTFABRIC_IN_TWIN";
 /// The names of the top switch of a twin with one subnet, and of the operator's computer.
 const CORE: &str = "core";
 const ORIGIN: &str = "origin";
+/// The host that stands for the DHCP server of a site.
+pub(super) const DHCP_SERVER: &str = "dhcp-server";
 /// How many subnets have a machine that the relay forwards to, beside the operator's computer.
 const RELAY_TARGETS: usize = 2;
 
@@ -35,13 +38,13 @@ impl Segment<'_> {
     }
 }
 
-/// Returns the subnets that have machines, after the fabric's own.
-fn segments(configuration: &Configuration) -> Vec<Segment<'_>> {
+/// Returns the subnets that have some of these `machines`, after the fabric's own.
+fn segments<'a>(configuration: &'a Configuration, machines: &[&'a str]) -> Vec<Segment<'a>> {
     let own = configuration.link();
     let others = configuration.subnets().filter(|subnet| subnet.network != own.network);
     let mut all: Vec<_> =
         [own].into_iter().chain(others).map(|subnet| Segment { subnet, racks: BTreeMap::new() }).collect();
-    for name in configuration.names_in_order() {
+    for &name in machines {
         let address = configuration.addresses_of(name).first().copied();
         let rack = configuration.rack_of(Some(name), address);
         let has_it = |segment: &Segment<'_>| match address {
@@ -66,7 +69,7 @@ impl Topology {
     /// Whether the lab takes its machines from its configuration.
     #[must_use]
     pub fn is_twin(&self) -> bool {
-        self.twin.as_ref().is_some_and(|twin| *twin.get_ref())
+        self.twin.as_ref().is_some_and(|twin| twin.get_ref().as_bool() != Some(false))
     }
 
     /// Adds what the configuration of a twin describes.
@@ -94,20 +97,32 @@ impl Topology {
             return Ok(());
         }
         let configuration = Configuration::read(&self.cluster_files()?, &settings(self)?)?;
-        let segments = segments(&configuration);
-        let has_server = self.site.is_some() || self.host.values().any(|host| host.run.is_some());
-        if !has_server && segments.iter().any(|segment| segment.subnet.authority == Authority::Site) {
-            let why =
-                "the configuration leaves addresses to the site's DHCP server: add a host that runs one";
-            mistakes.add(at.clone(), "twin", why.to_owned());
-        }
+        let chosen = match self.twin.as_ref().map(Spanned::get_ref) {
+            Some(toml::Value::Boolean(_)) => configuration.select("all"),
+            Some(toml::Value::String(list)) => configuration.select(list),
+            _ => Err("write `true`, or the machines to take, like \"n[01-04],@storage\"".to_owned()),
+        };
+        let Ok(chosen) = chosen.map_err(|why| mistakes.add(at.clone(), "twin", why)) else { return Ok(()) };
+        let chosen: HashSet<&str> = chosen.iter().map(String::as_str).collect();
+        let (taken, left_out): (Vec<&str>, Vec<&str>) = configuration
+            .names_in_order()
+            .into_iter()
+            .partition(|name| chosen.contains(name) || self.machine.contains_key(*name));
+        self.left_out = left_out.into_iter().map(str::to_owned).collect();
+        let segments = segments(&configuration, &taken);
         let mut twin = Twin { topology: self, configuration: &configuration, at };
         let mut tops = Vec::new();
         for segment in &segments {
             tops.push(twin.add_segment(segment, &segments)?);
         }
         let (own, top) = segments.first().zip(tops.first()).context("the configuration has no subnet")?;
-        if segments.len() > 1 { twin.add_routed_hosts(own, top, &segments) } else { twin.add_hosts(own, top) }
+        twin.add_origin(own, top, segments.len() > 1)?;
+        if segments.len() > 1 {
+            twin.add_router(&segments);
+        } else {
+            twin.add_gateway(own, top)?;
+        }
+        twin.add_site_server(own, top, &segments)
     }
 }
 
@@ -179,17 +194,13 @@ impl Twin<'_> {
         Ok(())
     }
 
-    fn has_node(&self) -> bool {
-        self.topology.host.values().any(|host| host.node)
-    }
-
-    fn add_host(&mut self, name: &str, switch: &str, address: Option<Ipv4Net>) {
+    fn add_host(&mut self, name: &str, switch: &str, address: Option<Ipv4Net>, run: Option<String>) {
         let host = HostSection {
             switch: self.spanned(OneOrMany(vec![switch.to_owned()])),
             address: address.map(|address| self.spanned(OneOrMany(vec![address.to_string()]))),
             node: name == ORIGIN,
             options: Vec::new(),
-            run: None,
+            run,
             link: None,
             blocked: None,
             on: true,
@@ -197,47 +208,97 @@ impl Twin<'_> {
         self.topology.host.entry(self.spanned(name.to_owned())).or_insert(host);
     }
 
-    /// Adds the operator's computer to the only subnet, and a host that answers for its router.
-    fn add_hosts(&mut self, own: &Segment<'_>, switch: &str) -> anyhow::Result<()> {
-        if !self.has_node() {
-            self.add_host(ORIGIN, switch, None);
+    /// Adds the operator's computer to the fabric's `own` subnet, unless the file has a node.
+    fn add_origin(&mut self, own: &Segment<'_>, switch: &str, is_routed: bool) -> anyhow::Result<()> {
+        if self.topology.host.values().any(|host| host.node) {
+            return Ok(());
         }
-        let network = own.network()?;
+        // A host runs no DHCP client, and `[site]` gives addresses by itself.
+        let needs_address =
+            is_routed || own.subnet.authority == Authority::Site && self.topology.site.is_none();
+        let address = needs_address.then(|| self.free_address(own)).transpose()?;
+        self.add_host(ORIGIN, switch, address, None);
+        Ok(())
+    }
+
+    /// Adds a host that answers for the router of the only subnet.
+    fn add_gateway(&mut self, own: &Segment<'_>, switch: &str) -> anyhow::Result<()> {
         let is_free = |router: &&Ipv4Addr| !self.fixed_addresses().contains(router);
         if let Some(router) = own.subnet.routers.first().filter(is_free) {
-            self.add_host(ROUTER, switch, Some(Ipv4Net::new(*router, network.prefix_len())?));
+            self.add_host(ROUTER, switch, Some(Ipv4Net::new(*router, own.network()?.prefix_len())?), None);
         }
         Ok(())
     }
 
-    /// Adds the operator's computer to the fabric's `own` subnet, and a router with a relay.
-    fn add_routed_hosts(
+    /// Adds a router with a relay between `all` subnets, unless the file has one.
+    fn add_router(&mut self, all: &[Segment<'_>]) {
+        if self.topology.router.is_some() {
+            return;
+        }
+        let nodes = self.topology.host.iter().filter(|(_, host)| host.node && host.address.is_some());
+        let mut targets: Vec<String> = nodes.map(|(name, _)| name.get_ref().clone()).collect();
+        let has_address = |name: &&&str| !self.configuration.addresses_of(name).is_empty();
+        let firsts = all.iter().filter_map(|segment| segment.racks.values().flatten().find(has_address));
+        targets.extend(firsts.take(RELAY_TARGETS).map(|name| (*name).to_owned()));
+        self.topology.router = Some(RouterSection::new(self.spanned(OneOrMany(targets))));
+    }
+
+    /// Adds a DHCP server for the subnets with `dhcp = "site"`, unless the file may have one.
+    fn add_site_server(
         &mut self,
         own: &Segment<'_>,
         switch: &str,
         all: &[Segment<'_>],
     ) -> anyhow::Result<()> {
-        if !self.has_node() {
-            let network = own.network()?;
-            let mut taken = self.fixed_addresses();
-            taken.extend(own.subnet.routers.iter().copied().chain(network.hosts().next()));
-            let is_pooled = |address: &Ipv4Addr| {
-                own.subnet.ranges.iter().any(|(first, last)| (first..=last).contains(&address))
-            };
-            let address = network.hosts().find(|address| !taken.contains(address) && !is_pooled(address));
-            let address = address
-                .with_context(|| format!("{network} has no free address: add a host with `node = true`"))?;
-            self.add_host(ORIGIN, switch, Some(Ipv4Net::new(address, network.prefix_len())?));
+        let mut options = Vec::new();
+        for (number, segment) in
+            all.iter().enumerate().filter(|(_, segment)| segment.subnet.authority == Authority::Site)
+        {
+            let network = segment.network()?;
+            for (first, last) in &segment.subnet.ranges {
+                options.push(format!("--dhcp-range=set:net{number},{first},{last},{}", network.netmask()));
+            }
+            // Without a value, dnsmasq names no router.
+            let router = self.topology.gateway_of(network).or(segment.subnet.routers.first().copied());
+            let router = router.map_or_default(|router| format!(",{router}"));
+            options.push(format!("--dhcp-option=tag:net{number},option:router{router}"));
         }
-        if self.topology.router.is_none() {
-            let nodes = self.topology.host.iter().filter(|(_, host)| host.node && host.address.is_some());
-            let mut targets: Vec<String> = nodes.map(|(name, _)| name.get_ref().clone()).collect();
-            let has_address = |name: &&&str| !self.configuration.addresses_of(name).is_empty();
-            let firsts = all.iter().filter_map(|segment| segment.racks.values().flatten().find(has_address));
-            targets.extend(firsts.take(RELAY_TARGETS).map(|name| (*name).to_owned()));
-            self.topology.router = Some(RouterSection::new(self.spanned(OneOrMany(targets))));
+        let has_server =
+            self.topology.site.is_some() || self.topology.host.values().any(|host| host.run.is_some());
+        if options.is_empty() || has_server {
+            return Ok(());
+        }
+        for machine in self.topology.machines() {
+            let address = machine.text.address.as_ref().map(Spanned::get_ref);
+            options.extend(address.map(|address| format!("--dhcp-host={},{address}", machine.mac)));
+        }
+        let run = format!(
+            "exec dnsmasq --no-daemon --conf-file=/dev/null --port=0 --no-ping --dhcp-authoritative \
+             --dhcp-leasefile={LEASE_FILE} {}",
+            options.join(" ")
+        );
+        self.add_host(DHCP_SERVER, switch, Some(self.free_address(own)?), Some(run));
+        if let Some(router) = &mut self.topology.router {
+            router.relay_also_to(DHCP_SERVER);
         }
         Ok(())
+    }
+
+    /// Returns an address of a subnet that no pool, machine, host or router has.
+    fn free_address(&self, segment: &Segment<'_>) -> anyhow::Result<Ipv4Net> {
+        let network = segment.network()?;
+        let mut taken = self.fixed_addresses();
+        taken.extend(segment.subnet.routers.iter().copied().chain(network.hosts().next()));
+        let is_pooled = |address: &Ipv4Addr| {
+            segment.subnet.ranges.iter().any(|(first, last)| (first..=last).contains(&address))
+        };
+        let address = network.hosts().find(|address| !taken.contains(address) && !is_pooled(address));
+        let address = address.with_context(|| {
+            format!(
+                "{network} has no free address for the twin's hosts: add them to the file, or shrink its pool"
+            )
+        })?;
+        Ok(Ipv4Net::new(address, network.prefix_len())?)
     }
 
     /// Returns the addresses of the configuration's machines and devices, and of the file's hosts.

@@ -4,7 +4,7 @@ use std::fs;
 use std::os::unix::fs::symlink;
 use std::path::Path;
 
-use testkit::parts::{User, done};
+use testkit::parts::{User, done, has, refused};
 
 use super::Running;
 use crate::repository::manual::block_with;
@@ -109,7 +109,11 @@ fn each_check_of_a_machine_fails_when_it_is_false() {
     lab.done("exec a1 --within 20s -- grep -x 0 /sys/class/net/eth0/carrier");
 
     // Process 2 is the node.
-    lab.done("exec a2 -- sh -c '(sleep 0.2; kill -KILL 2) &'");
+    lab.done("exec a2 -- kill -KILL 2");
+    lab.done("exec a2 --within 1m -- sh -c 'test ! -e /proc/2 && /run/bootfabric/bin/bootfabric status'");
+    lab.done("wait serving a2");
+    lab.done("expect boots a2 --at-most 1");
+    lab.done("exec a2 -- sh -c '(sleep 0.2; poweroff) &'");
     lab.done("wait off a2");
     lab.fails("wait healthy a2", "switched itself off");
     lab.fails("wait serving a2", "switched itself off");
@@ -160,6 +164,37 @@ fn a_twin_has_the_subnets_and_images_of_its_configuration_and_no_real_secret() {
     lab.done("exec n* --within 2m -- grep second /etc/motd");
     let secrets = lab.done("exec n2 -- cat /etc/key /etc/token");
     assert_eq!(secrets.matches("stands in for the secret").count(), 2, "{secrets}");
+}
+
+#[test]
+fn a_part_of_a_site_with_its_own_dhcp_server_boots_and_gets_a_version_from_this_computer() {
+    let user = User::new();
+    let cluster = ROUTED
+        .replace("routers", "dhcp = 'site'\nrouters")
+        .replace("n[1-2]", "n[1-4]")
+        .replace(".1.2'", ".1.4'");
+    write(
+        &user,
+        "cluster/cluster.toml",
+        &cluster.replace("[node.head]", "[group.service]\n[node.head]\ngroup = 'service'"),
+    );
+    write(&user, "lab.toml", "config = 'cluster'\ntwin = 'n5'\n");
+    has(&refused(&user.run(&["lab", "validate"])), &["lab.toml:2: twin:", "n5"]);
+    let Some(lab) = Running::deploy(user, "config = 'cluster'\ntwin = 'n1,@service'\n") else { return };
+    lab.done("wait healthy head n*");
+    assert_eq!([lab.inspect("head", "address"), lab.inspect("n1", "address")], ["10.77.0.2", "10.88.1.1"]);
+    lab.fails("power on n2", "n2");
+    lab.done("exec origin -- grep 10.88.1.1 /run/site.leases");
+    lab.done("exec origin --within 1m -- bootfabric status --check");
+
+    let own_network = fs::read_link("/proc/self/ns/net").unwrap();
+    assert_eq!(
+        lab.done("exec origin --online -- readlink /proc/self/ns/net").trim(),
+        own_network.to_str().unwrap()
+    );
+    lab.done("exec origin --online -- bootfabric image set compute --cmdline quiet");
+    lab.done("exec origin --online -- bootfabric rollout start compute@2 --yes");
+    lab.done("exec n1 --within 2m -- grep quiet /proc/cmdline");
 }
 
 #[test]
