@@ -9,6 +9,7 @@ mod images;
 mod import;
 mod load;
 mod print;
+mod render;
 mod replace;
 mod restarts;
 mod set;
@@ -21,14 +22,12 @@ use std::path::{Path, PathBuf};
 
 use anyhow::{Context, bail, ensure};
 use clap::Subcommand;
-use config::configuration::compare::secrets;
 use config::configuration::directory::Directory;
 use config::configuration::explain::explain;
-use config::configuration::system::{Os, SystemQuery};
+use config::configuration::system::Os;
 use config::configuration::{Configuration, Problems, folder};
 use fabric::id::ObjectId;
 use fabric::trust::{ConfigurationFiles, Encrypted, Settings};
-use machine::system::{Root, plan};
 use model::settings;
 use model::units::counted;
 use operator::loaded::{History, LoadedConfig};
@@ -100,8 +99,8 @@ Example:
     Check(CheckOnlyArgs),
     /// Show the active configuration, or one machine's settings
     Show(ShowArgs),
-    /// Print the files that a machine gets
-    Render(RenderArgs),
+    /// Print the files that a machine gets, or one of them
+    Render(render::Args),
     /// Compare the active configuration with files, or with an earlier one
     Diff(DiffArgs),
     /// List recent configurations, including lost ones
@@ -181,25 +180,6 @@ struct ShowArgs {
 }
 
 #[derive(Debug, clap::Args)]
-struct RenderArgs {
-    /// Machine name
-    #[arg(value_name = "NODE")]
-    node: String,
-    /// The distribution, such as debian-12 or rocky-9
-    #[arg(long, value_name = "ID", default_value = "debian")]
-    os: String,
-    /// Use this configuration instead of the active one
-    #[arg(long, value_name = "PATH")]
-    from: Option<PathBuf>,
-    #[command(flatten)]
-    secrets: PreviewSecretArgs,
-    #[command(flatten)]
-    basis: BasisArgs,
-    #[command(flatten)]
-    target: TargetArgs,
-}
-
-#[derive(Debug, clap::Args)]
 struct DiffArgs {
     /// TOML file, directory, or generation from `config log`
     #[arg(value_name = "PATH|GENERATION")]
@@ -237,7 +217,7 @@ pub(crate) fn run(args: &Args) -> anyhow::Result<()> {
         Command::Undo(args) => Session::new(&args.target, args.yes).run(args.request()),
         Command::Check(args) => check(args),
         Command::Show(args) => show(args),
-        Command::Render(args) => render(args),
+        Command::Render(args) => render::run(args),
         Command::Diff(args) => diff(args),
         Command::Log(target) => log(target),
         Command::Get(args) => get(args),
@@ -421,34 +401,6 @@ fn listed_name(configuration: &Configuration, typed: &str) -> anyhow::Result<Str
         let advice = directory.advice(typed, "`bootfabric inventory` lists all");
         format!("the configuration has no machine `{}`: {advice}", typed.escape_debug())
     })
-}
-
-fn render(args: &RenderArgs) -> anyhow::Result<()> {
-    let known = chosen(&args.target, args.from.as_deref(), &args.secrets, &args.basis.open(&args.target)?)?;
-    let os = Os::named(&args.os);
-    ensure!(
-        known.configuration.knows(&os),
-        "unknown distribution `{}`: use the `ID` from its /etc/os-release, or describe it in [os.{}]",
-        args.os,
-        args.os
-    );
-    let listed = match listed_name(&known.configuration, &args.node) {
-        // Machines without a name in the configuration are called `node-MAC`.
-        Err(_) if args.node.starts_with("node-") => None,
-        listed => Some(listed?),
-    };
-    let machine = listed.as_deref();
-    let name = listed.as_ref().unwrap_or(&args.node);
-    let query = SystemQuery { machine, name, address: None, os: &os };
-    let (system, problems) = known.configuration.system(query);
-    // A minimal root with the files that every distribution has.
-    let root = tempfile::tempdir()?;
-    skeleton::write(root.path(), &system, &os)?;
-    let (files, more) = plan::preview(&system, &Root::with_own_run(root.path())?);
-    let problems: Vec<String> = problems.iter().map(ToString::to_string).chain(more).collect();
-    let secrets: Vec<&Vec<u8>> =
-        secrets(&known.files).iter().filter_map(|name| known.files.get(name)).collect();
-    print::rendered(&args.target, &files, &secrets, &problems)
 }
 
 fn diff(args: &DiffArgs) -> anyhow::Result<()> {

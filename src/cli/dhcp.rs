@@ -43,7 +43,7 @@ See docs/guide/move-in.md.
 
 Exit status: 1 if a node that is online still answers. The command names it.")]
     #[command(args = propose::options())]
-    Stop(TargetArgs),
+    Stop(Options),
     /// Undo `dhcp stop`, or take over from a DHCP server that is gone
     #[command(after_help = "\
 After `dhcp stop`, the nodes answer again. Beside another DHCP server they give
@@ -55,12 +55,21 @@ and takes over if it is silent for 30 s. No node takes over a subnet with
 computer's node, and fails if that gives no addresses afterwards. A node with
 `--dhcp off` passes the request on, and fails because it cannot see the result.")]
     #[command(args = propose::options())]
-    Resume(TargetArgs),
+    Resume(Options),
+}
+
+#[derive(Debug, clap::Args)]
+struct Options {
+    /// Skip confirmation
+    #[arg(short, long)]
+    yes: bool,
+    #[command(flatten)]
+    target: TargetArgs,
 }
 
 pub(crate) fn run(args: &Args) -> anyhow::Result<()> {
-    let (Command::Stop(target) | Command::Resume(target)) = &args.command;
-    Session::new(target, false).run(request(args))
+    let (Command::Stop(options) | Command::Resume(options)) = &args.command;
+    Session::new(&options.target, options.yes).run(request(args))
 }
 
 pub(super) fn request(args: &Args) -> Request {

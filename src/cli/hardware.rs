@@ -2,6 +2,7 @@
 
 mod csv;
 mod fold;
+mod vars;
 
 use std::collections::{BTreeMap, HashMap, HashSet};
 
@@ -32,6 +33,9 @@ pub(crate) struct Args {
     /// Print one row for each machine, for spreadsheets
     #[arg(long, conflicts_with = "json")]
     csv: bool,
+    /// Print processors, memory and GPUs as a file for the configuration
+    #[arg(long, conflicts_with_all = ["json", "csv"])]
+    vars: bool,
     #[command(flatten)]
     target: TargetArgs,
 }
@@ -66,6 +70,16 @@ pub(crate) fn run(args: &Args) -> anyhow::Result<()> {
     }
     if args.target.common.json {
         print_json(&machines)?;
+    } else if args.vars {
+        let (listed, unlisted): (Vec<_>, Vec<_>) =
+            machines.iter().partition(|machine| configuration.lists(&machine.name));
+        vars::lines(&listed).iter().try_for_each(|line| print_line(line))?;
+        if !unlisted.is_empty() {
+            let names = names::fold(unlisted.iter().map(|machine| machine.name.as_str()));
+            eprintln!(
+                "Warning: these machines are left out, because the configuration does not list them: {names}"
+            );
+        }
     } else {
         let lines = if args.csv { csv::lines(&machines) } else { fold::lines(&machines) };
         lines.iter().try_for_each(|line| print_line(line))?;

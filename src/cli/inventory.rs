@@ -1,8 +1,10 @@
 //! `bootfabric inventory`: lists all machines for tools such as Ansible.
 
+mod variables;
+
 use std::collections::{BTreeMap, HashMap};
 use std::io::{ErrorKind, IsTerminal};
-use std::net::{IpAddr, Ipv4Addr};
+use std::net::Ipv4Addr;
 use std::path::Path;
 
 use anyhow::{Context, ensure};
@@ -17,11 +19,9 @@ use node::own::SshFiles;
 use rollout::ALL;
 use serde_json::{Value, json};
 
+use self::variables::Host;
 use super::output::{print_json, print_line};
 use super::target::TargetArgs;
-
-/// Machines in natural order, each with its main address if that is known.
-type Machines<'a> = [(&'a str, Option<IpAddr>)];
 
 #[derive(Debug, clap::Args)]
 #[command(after_help = "\
@@ -125,10 +125,11 @@ pub(crate) fn run(args: &Args) -> anyhow::Result<()> {
         return names.into_iter().try_for_each(print_line);
     }
     let groups = for_ansible(groups, args.underscores);
+    let hosts = variables::of_hosts(&configuration, &machines);
     if args.list || args.target.common.json {
-        return print_json(&ansible(&machines, &groups));
+        return print_json(&ansible(hosts, &groups));
     }
-    lines(&machines, &groups).iter().try_for_each(|line| print_line(line))
+    lines(&hosts, &groups).iter().try_for_each(|line| print_line(line))
 }
 
 /// Prints the file that the site's DHCP `server` includes.
@@ -220,14 +221,12 @@ fn for_ansible<'a>(
 }
 
 /// Returns the JSON of an Ansible dynamic inventory.
-fn ansible(machines: &Machines<'_>, groups: &BTreeMap<String, Vec<&str>>) -> Value {
+fn ansible(hosts: Vec<Host<'_>>, groups: &BTreeMap<String, Vec<&str>>) -> Value {
     let mut all = json!({ "_meta": { "hostvars": {} } });
-    for (name, address) in machines {
-        if let Some(address) = address {
-            all["_meta"]["hostvars"][name] = json!({ "ansible_host": address.to_string() });
-        }
+    all[ALL] = json!({ "hosts": hosts.iter().map(|host| host.name).collect::<Vec<_>>() });
+    for host in hosts.into_iter().filter(|host| !host.variables.is_empty()) {
+        all["_meta"]["hostvars"][host.name] = host.variables.into();
     }
-    all[ALL] = json!({ "hosts": machines.iter().map(|(name, _)| name).collect::<Vec<_>>() });
     for (group, members) in groups {
         all[group] = json!({ "hosts": members });
     }
@@ -235,14 +234,8 @@ fn ansible(machines: &Machines<'_>, groups: &BTreeMap<String, Vec<&str>>) -> Val
 }
 
 /// Returns the lines of an Ansible inventory in INI format.
-fn lines(machines: &Machines<'_>, groups: &BTreeMap<String, Vec<&str>>) -> Vec<String> {
-    let mut lines: Vec<String> = machines
-        .iter()
-        .map(|(name, address)| match address {
-            Some(address) => format!("{name} ansible_host={address}"),
-            None => (*name).to_owned(),
-        })
-        .collect();
+fn lines(hosts: &[Host<'_>], groups: &BTreeMap<String, Vec<&str>>) -> Vec<String> {
+    let mut lines: Vec<String> = hosts.iter().map(Host::line).collect();
     for (group, members) in groups {
         lines.push(format!("\n[{group}]"));
         lines.extend(members.iter().map(|name| (*name).to_owned()));
@@ -257,12 +250,12 @@ mod tests {
     #[test]
     fn both_forms_name_machines_addresses_and_groups() {
         let machines = [("n1", Some([10, 77, 0, 5].into())), ("n2", None)];
+        let settings = fabric::trust::Settings::default_for_bare_switch("test");
+        let configuration = Configuration::read(&config::configuration::one_text(""), &settings).unwrap();
+        let hosts = variables::of_hosts(&configuration, &machines);
         let groups = BTreeMap::from([("compute".to_owned(), vec!["n1", "n2"])]);
-        assert_eq!(
-            lines(&machines, &groups).join("\n"),
-            "n1 ansible_host=10.77.0.5\nn2\n\n[compute]\nn1\nn2"
-        );
-        let value = ansible(&machines, &groups);
+        assert_eq!(lines(&hosts, &groups).join("\n"), "n1 ansible_host=10.77.0.5\nn2\n\n[compute]\nn1\nn2");
+        let value = ansible(hosts, &groups);
         assert_eq!(value["compute"]["hosts"], json!(["n1", "n2"]));
         assert_eq!(value["_meta"]["hostvars"]["n1"]["ansible_host"], "10.77.0.5");
     }

@@ -84,6 +84,9 @@ struct AddArgs {
     /// Public key from `key request`
     #[arg(value_name = "PUBLIC-KEY", value_parser = parse_key)]
     key: OperatorId,
+    /// Skip confirmation
+    #[arg(short, long)]
+    yes: bool,
     #[command(flatten)]
     root: RootArgs,
 }
@@ -185,7 +188,7 @@ fn request(args: &LocalArgs) -> anyhow::Result<()> {
 }
 
 fn add(args: &AddArgs) -> anyhow::Result<()> {
-    let session = Session::new(&args.root.target, false);
+    let session = Session::new(&args.root.target, args.yes);
     let (fabric, root) = args.root.open(&session)?;
     session.sign(Request::AddKey { root: root.clone(), name: args.name.clone(), key: args.key })?;
     let grant = hex::encode(root.grant(args.key, &args.name)?.bytes());

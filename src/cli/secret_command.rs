@@ -17,7 +17,7 @@ use crate::cli::target::TargetArgs;
 /// Where the files of the fields `secret` and `encrypted` come from.
 #[derive(Debug, Clone, Default, clap::Args)]
 pub(super) struct SecretArgs {
-    /// Shell command that prints the secret {name}; it is remembered
+    /// Shell command that prints the secret {name}; `config set` remembers it
     #[arg(long, value_name = "COMMAND")]
     secret_command: Option<String>,
     /// Whether any content will do, because nothing is signed.

@@ -137,6 +137,8 @@ pub struct Configuration {
     groups: BTreeMap<String, Arc<SystemLayer>>,
     /// The names of all `[group]` sections.
     pub(crate) group_sections: BTreeSet<String>,
+    /// The groups whose settings unlisted machines have. Only [`Self::for_outside_host`] gives them any.
+    unlisted_groups: Vec<String>,
     /// System settings by the name of their `[node]` section.
     sections: Vec<(String, Arc<SystemLayer>)>,
     /// The machines by name.
@@ -218,6 +220,7 @@ impl Configuration {
             systems: BTreeMap::new(),
             groups: BTreeMap::new(),
             group_sections: BTreeSet::new(),
+            unlisted_groups: Vec::new(),
             sections: Vec::new(),
             machines: BTreeMap::new(),
             members: BTreeMap::new(),
@@ -297,11 +300,46 @@ impl Configuration {
 
     /// Returns the system settings of a machine, lowest precedence first, without those of its distribution.
     pub(crate) fn layers_of(&self, machine: Option<&str>) -> impl Iterator<Item = &Arc<SystemLayer>> {
-        let machine = machine.and_then(|name| self.machines.get(name));
-        let own = machine.into_iter().flat_map(|machine| {
-            machine.groups.iter().filter_map(|group| self.groups.get(group)).chain(&machine.systems)
-        });
-        self.system.iter().chain(own)
+        self.system.iter().chain(self.layers_above_distribution(machine))
+    }
+
+    /// Returns the system settings of the groups of a machine, and then its own.
+    fn layers_above_distribution(&self, machine: Option<&str>) -> impl Iterator<Item = &Arc<SystemLayer>> {
+        let groups = self.groups_of(machine).iter().filter_map(|group| self.groups.get(group));
+        let listed = machine.and_then(|name| self.machines.get(name));
+        groups.chain(listed.into_iter().flat_map(|machine| &machine.systems))
+    }
+
+    /// Returns a copy in which an unlisted host has the settings of `groups`, although templates list it in none of them.
+    ///
+    /// # Errors
+    /// If one of them is neither `all` nor a group.
+    pub fn for_outside_host(&self, groups: &[String]) -> anyhow::Result<Self> {
+        let mut unlisted_groups = groups.to_vec();
+        unlisted_groups.retain(|group| group != "all");
+        for group in &unlisted_groups {
+            anyhow::ensure!(
+                self.group_sections.contains(group),
+                "there is no group `{}`: `bootfabric inventory --groups` lists all",
+                group.escape_debug()
+            );
+        }
+        Ok(Self { unlisted_groups, ..self.clone() })
+    }
+
+    /// Returns the IPv4 address that `[hosts]` or a `[device]` gives a host.
+    pub fn outside_address(&self, name: &str) -> Option<Ipv4Addr> {
+        let mut named = self.outside.iter().filter(|(_, names)| names.iter().any(|own| own == name));
+        self.device(name).or_else(|| named.find_map(|(address, _)| self.number_of(*address)))
+    }
+
+    /// Returns the `vars` of a machine, without those of its distribution.
+    pub fn vars_of(&self, machine: Option<&str>) -> toml::Table {
+        let mut vars = toml::Table::new();
+        for layer in self.layers_of(machine) {
+            layer::Layered::override_with(&mut vars, &layer.vars);
+        }
+        vars
     }
 
     fn named_secrets(&self) -> BTreeSet<String> {

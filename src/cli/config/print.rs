@@ -8,7 +8,6 @@ use config::configuration::explain::Explained;
 use config::configuration::folder::secret_names;
 use fabric::id::ObjectId;
 use fabric::trust::{ConfigurationFiles, Settings, Verified};
-use linux::root_dir::{Node, Owner};
 use model::text::{Printable, Table};
 use operator::plan::set_config::{MAX_LISTED, shown_value as value};
 use operator::publish::Fabric;
@@ -175,51 +174,6 @@ pub(super) fn explained(target: &TargetArgs, all: &[Explained], why: bool) -> an
         }
     }
     print_table(&table)
-}
-
-/// Prints files with their content, except `secrets` and what only its owner may read.
-pub(super) fn rendered(
-    target: &TargetArgs,
-    files: &[(String, Node)],
-    secrets: &[&Vec<u8>],
-    problems: &[String],
-) -> anyhow::Result<()> {
-    let is_hidden = |content: &Vec<u8>, owner: &Owner| owner.mode & 0o077 == 0 || secrets.contains(&content);
-    if target.common.json {
-        let files = files.iter().map(|(path, node)| match node {
-            Node::File { content, owner } => serde_json::json!({
-                "path": path,
-                "mode": format!("{:04o}", owner.mode),
-                "uid": owner.uid,
-                "gid": owner.gid,
-                "text": if is_hidden(content, owner) { None } else { Some(String::from_utf8_lossy(content)) },
-            }),
-            Node::Link(link) => serde_json::json!({ "path": path, "link": link }),
-            Node::Directory(owner) => {
-                serde_json::json!({ "path": path, "directory": true, "mode": format!("{:04o}", owner.mode) })
-            }
-            Node::Nothing | Node::Special => serde_json::json!({ "path": path, "removed": true }),
-        });
-        return print_json(&serde_json::json!({ "files": files.collect::<Vec<_>>(), "problems": problems }));
-    }
-    for (path, node) in files {
-        let owned = |Owner { mode, uid, gid }: &Owner| format!("{mode:04o} {uid}:{gid}");
-        match node {
-            Node::File { content, owner } if is_hidden(content, owner) => {
-                print_line(&format!("# {path}  {}  {} bytes, not shown", owned(owner), content.len()))?;
-            }
-            Node::File { content, owner } => {
-                print_line(&format!("# {path}  {}", owned(owner)))?;
-                print_line(String::from_utf8_lossy(content).trim_end())?;
-            }
-            Node::Link(link) => print_line(&format!("# {path} -> {link}"))?,
-            Node::Directory(owner) => print_line(&format!("# {path}/  {}", owned(owner)))?,
-            Node::Nothing | Node::Special => print_line(&format!("# {path} is removed"))?,
-        }
-    }
-    problems.iter().for_each(|problem| eprintln!("Warning: {problem}"));
-    eprintln!("rendered without an image: programs, units and time zones are assumed to exist");
-    Ok(())
 }
 
 /// Prints the latest settings, the newest first.

@@ -1,9 +1,34 @@
 //! A minimal root that stands in for an image in `bootfabric config render`, and for one that is not in the store.
 
+use std::collections::BTreeSet;
 use std::os::unix::fs::{PermissionsExt, symlink};
 use std::path::Path;
 
 use config::configuration::system::{Os, System};
+
+/// The ID of each account that only the image can have.
+pub(super) const UNKNOWN_ID: u32 = 65_533;
+
+/// Returns the lines of `/etc/passwd` and of `/etc/group` for the owners of files that the configuration does not make.
+fn accounts_of_image(system: &System, admin_group: &str) -> [String; 2] {
+    let mut users = BTreeSet::new();
+    let mut groups = BTreeSet::new();
+    for file in system.files.values().flatten() {
+        users.extend(file.owner.as_deref());
+        groups.extend(file.group.as_deref());
+    }
+    let is_of_image = |name: &str| name != "root" && !system.users.contains_key(name);
+    let mut lines = [String::new(), String::new()];
+    for name in users.into_iter().filter(|name| is_of_image(name)) {
+        lines[0].push_str(&format!("{name}:x:{UNKNOWN_ID}:{UNKNOWN_ID}:assumed:/:/bin/false\n"));
+    }
+    for name in groups {
+        if is_of_image(name) && name != admin_group && !system.groups.contains_key(name) {
+            lines[1].push_str(&format!("{name}:x:{UNKNOWN_ID}:\n"));
+        }
+    }
+    lines
+}
 
 /// Writes the files that images of all distributions have, so that `system` can be rendered.
 pub(super) fn write(root: &Path, system: &System, os: &Os) -> anyhow::Result<()> {
@@ -11,9 +36,10 @@ pub(super) fn write(root: &Path, system: &System, os: &Os) -> anyhow::Result<()>
     let zone = system.timezone.as_deref().unwrap_or("UTC");
     let clock =
         if system.time_sources.is_some() { "usr/sbin/chronyd" } else { "usr/lib/systemd/systemd-timesyncd" };
+    let [users, groups] = accounts_of_image(system, group);
     for (path, text) in [
-        ("etc/passwd", "root:x:0:0:root:/root:/bin/bash\n".to_owned()),
-        ("etc/group", format!("root:x:0:\n{group}:x:{}:\n", if group == "wheel" { 10 } else { 27 })),
+        ("etc/passwd", format!("root:x:0:0:root:/root:/bin/bash\n{users}")),
+        ("etc/group", format!("root:x:0:\n{group}:x:{}:\n{groups}", if group == "wheel" { 10 } else { 27 })),
         ("bin/bash", String::new()),
         ("usr/lib/systemd/systemd", String::new()),
         (clock, String::new()),

@@ -32,8 +32,8 @@ pub(super) struct Args {
     /// Wait until all machines have applied it; fail if one has not
     #[arg(long)]
     wait: bool,
-    /// Do not fail because of machines that are offline
-    #[arg(long, requires = "wait")]
+    /// With --wait: do not fail because of machines that are offline
+    #[arg(long)]
     ignore_offline: bool,
     /// Timeout
     #[arg(long, value_name = "TIME", default_value = "15m", value_parser = time::duration, requires = "wait")]

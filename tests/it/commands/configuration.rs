@@ -3,6 +3,7 @@
 mod checks;
 pub(crate) mod import;
 mod no_effect;
+mod render;
 mod restarts;
 mod text;
 mod without_fabric;

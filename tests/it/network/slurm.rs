@@ -1,4 +1,4 @@
-//! A rollout that drains the nodes of Slurm, with Debian's `slurmctld` and `slurmd`.
+//! A rollout that drains the nodes of Slurm, and the Slurm guide, with Debian's `slurmctld` and `slurmd`.
 
 use std::path::{Path, PathBuf};
 
@@ -6,7 +6,9 @@ use anyhow::{Context, ensure};
 use netlab::{Host, Process};
 
 use crate::network::factory_keys::unpacked;
+use crate::repository::manual::block_with;
 use testkit::link::Link;
+use testkit::operator::{ORIGIN, release_for};
 use testkit::rollouts::Cluster;
 use testkit::{TIMEOUT, eventually};
 
@@ -399,5 +401,62 @@ fn the_commands_for_slurm_keep_what_an_administrator_has_decided() -> anyhow::Re
     ends(&slurm, "stranger", resume, 0);
     slurm.controller.kill()?;
     ends(&slurm, "m01", drain, 75);
+    Ok(())
+}
+
+#[test]
+fn slurm_reads_the_file_that_the_guide_makes_of_measured_hardware() -> anyhow::Result<()> {
+    const GUIDE: &str = "docs/guide/slurm.md";
+    let Some(link) = Link::new("slurm-guide")? else { return Ok(()) };
+    let operator = link.operator_with_image("")?;
+    let origin = operator.up(&link, "origin", 1)?;
+    let host = link.host("n1", "10.77.0.2/22")?;
+    let listed = format!(
+        "[node.n1]\nmac = '{}'\naddress = '10.77.0.2'\ngroup = 'compute'\n[group.compute]\n",
+        host.mac()
+    );
+    operator.write("cluster/nodes.toml", listed);
+    operator.done("config set cluster --yes")?;
+    let machine = operator.boot(&operator.program, &host, 2, &release_for(&origin.host, ORIGIN)?, false)?;
+    operator.wait_until_listed(&serde_json::json!({"name": "n1", "stage": "running", "online": true}))?;
+
+    let follow = |words: &str| {
+        let block = block_with(GUIDE, words);
+        let line = block.lines().find(|line| line.contains(words)).context("no such line")?;
+        anyhow::Ok(operator.shell(&line.replace("sudo bootfabric", operator.program.to_str().unwrap())))
+    };
+    follow("hardware --vars")?;
+    operator.write("cluster/slurm.toml", block_with(GUIDE, "template = "));
+    operator.write("cluster/slurm.conf", block_with(GUIDE, "ClusterName"));
+    follow("config render")?;
+    operator.done("config set cluster --yes")?;
+    let rendered = operator.read("slurm.conf");
+    operator.wait_for_file(&machine, "slurm/slurm.conf", Some(&rendered))?;
+
+    let directory = link.lab.directory();
+    std::fs::create_dir_all(directory.join("slurm/state"))?;
+    let of_lab = ["Auth", "Cred", "SlurmUser", "PluginDir", "StateSave", "SlurmctldPid"];
+    let lines = CONFIG.lines().filter(|line| of_lab.iter().any(|key| line.starts_with(key)));
+    let text = lines.fold(rendered, |text, line| text + line + "\n");
+    let text = text.replace("PLUGINS", &installed("slurmctld")?.1.to_string_lossy());
+    let config = directory.join("slurm.conf");
+    std::fs::write(&config, text.replace("DIRECTORY", &directory.join("slurm").to_string_lossy()))?;
+    let head = link.host("head", "10.77.0.5/22")?;
+    let controller = start(&head, "head", directory, &["slurmctld", "-D"])?;
+    let ask = |program: &str, words: &[&str]| {
+        let output = head.command(program).args(words).env("SLURM_CONF", &config).output().ok()?;
+        output.status.success().then(|| String::from_utf8_lossy_owned(output.stdout))
+    };
+    let known = eventually("the controller", TIMEOUT, || ask("scontrol", &["show", "node", "n1"]))
+        .with_context(|| controller.describe())?;
+    let measured = ask("slurmd", &["-C"]).context("slurmd -C has failed")?;
+    let number = |text: &str, key: &str| -> u64 {
+        let value = text.split_whitespace().find_map(|word| word.strip_prefix(key)?.parse().ok());
+        value.unwrap_or_else(|| panic!("no {key} in {text}"))
+    };
+    assert_eq!(number(&known, "CPUTot="), number(&measured, "CPUs="));
+    assert_eq!(number(&known, "ThreadsPerCore="), number(&measured, "ThreadsPerCore="));
+    let (configured, real) = (number(&known, "RealMemory="), number(&measured, "RealMemory="));
+    assert!((real * 95 / 100..=real).contains(&configured), "{configured} MiB of {real}");
     Ok(())
 }

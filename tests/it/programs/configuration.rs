@@ -106,6 +106,57 @@ fn host_lists_expand_and_sort_as_in_clustershell() {
 }
 
 #[test]
+fn ansible_gets_the_variables_of_a_machine_as_they_are_written_and_no_secret() {
+    let operator = Operator::with_fabric("");
+    operator.write("cluster/key", "chestnut");
+    operator.write(
+        "cluster/cluster.toml",
+        r##"all.files.'/etc/key'.secret = 'key'
+        [group.gpu.vars]
+        texts = ["007", "True", "1e3", "it's \"a\" #b \\ $x", "two\nlines\u2028é", ""]
+        limits = {soft = 1.5, on = true}
+        serial = "007"
+        word = "r-1/a"
+        ansible_ssh_common_args = "-o ProxyCommand=id"
+        run = ["{{ lookup('pipe', 'id') }}"]
+        halves = ["{", "{ 6*7 }}"]
+        __ansible_vault = "x"
+        inventory_dir = "/tmp"
+        "a b" = 1
+        [node.n1]
+        mac = '52:54:00:00:00:01'
+        address = '10.77.0.9'
+        group = 'gpu'
+        rack = '12'
+        bmc = {address = '10.78.0.1', user = 'admin'}
+        vars.limits.hard = -2"##,
+    );
+    operator.done("config set --yes cluster").unwrap();
+    let output = operator.run("inventory");
+    has(
+        &String::from_utf8_lossy(&output.stderr),
+        &["`ansible_ssh_common_args` is left out", "`run` is left", "`a b` is left"],
+    );
+    operator.write("hosts", output.stdout);
+    operator.write("script", format!("#!/bin/sh\nexec {} inventory \"$@\"\n", this_program()));
+    operator.shell("chmod +x script");
+    let expected = serde_json::json!({
+        "ansible_host": "10.77.0.9", "rack": "12", "bmc_address": "10.78.0.1", "serial": "007", "word": "r-1/a",
+        "texts": ["007", "True", "1e3", "it's \"a\" #b \\ $x", "two\nlines\u{2028}é", ""],
+        "limits": {"soft": 1.5, "on": true, "hard": -2},
+    });
+    for source in ["hosts", "script"] {
+        let output =
+            operator.tool("ansible-inventory").args(["-i", source, "--host", "n1"]).output().unwrap();
+        assert_eq!(
+            serde_json::from_slice::<serde_json::Value>(&output.stdout).unwrap(),
+            expected,
+            "{source}"
+        );
+    }
+}
+
+#[test]
 fn ansible_reads_both_forms_of_the_inventory() {
     let operator = Operator::with_fabric("");
     let text = "group = { gpu-a100 = {}, 2nd = {}, _meta = {}, ungrouped = {} }\n[node.'n[9-10]']\n\
