@@ -19,8 +19,8 @@ use crate::own::trial::Trials;
 use crate::subjects::{ActiveSettings, Shared};
 use crate::supervisor::spawn_change;
 
-/// How often the files are compared.
-const LOOK_EVERY: Duration = Duration::from_secs(5);
+/// How often the files are compared. An edit should reach `status` within 10 s.
+const LOOK_EVERY: Duration = Duration::from_secs(7);
 
 /// What a write to the running system needs.
 pub(super) struct Running {
