@@ -1,6 +1,6 @@
 //! The variables that Ansible gets for each host.
 //!
-//! Whoever may change `vars` must not get to run commands on the computer with Ansible, or to redirect its connections.
+//! An operator who may change only `vars` must not be able to run commands on the computer with Ansible, or to redirect its connections.
 
 use std::collections::BTreeMap;
 use std::net::IpAddr;

@@ -95,7 +95,8 @@ fn installation(recipe: &Recipe) -> String {
     let named: Vec<_> = recipe.packages.iter().map(|package| quoted(&recipe.package(package))).collect();
     let local: Vec<_> =
         (0..recipe.local_packages.len()).map(|number| format!("/{PACKAGES}/{number}.deb")).collect();
-    let (named, local) = (named.join(" "), local.join(" "));
+    let named = named.join(" ");
+    let local = local.join(" ");
     format!(
         r#"add() {{
     mkdir -p /etc/apt/sources.list.d

@@ -257,7 +257,8 @@ fn each_kind_of_change_is_undone_only_if_it_is_at_fault_and_until_it_changes() -
         format!("configuration {generation} cut it off, so the change was undone: correct {FIREWALL_ENTRY}");
     let problems = [&named, &named, "correct sysctl.", "network: no other node answered for 45 s", "", ""];
     report(&site, &problems)?;
-    site.operator.wait("explain m2", |it| it["causes"][0].to_string().contains("with the same files"))?;
+    site.operator
+        .wait("explain m2", |shown| shown["causes"][0].to_string().contains("with the same files"))?;
     ensure!(!no_ports.root.join("run/reboot-required").exists());
     let warned = site.operator.done("reboot m2 --dry-run")?;
     ensure!(warned.contains("a boot applies undone entries again"), "{warned}");

@@ -456,7 +456,8 @@ fn slurm_reads_the_file_that_the_guide_makes_of_measured_hardware() -> anyhow::R
     };
     assert_eq!(number(&known, "CPUTot="), number(&measured, "CPUs="));
     assert_eq!(number(&known, "ThreadsPerCore="), number(&measured, "ThreadsPerCore="));
-    let (configured, real) = (number(&known, "RealMemory="), number(&measured, "RealMemory="));
+    let configured = number(&known, "RealMemory=");
+    let real = number(&measured, "RealMemory=");
     assert!((real * 95 / 100..=real).contains(&configured), "{configured} MiB of {real}");
     Ok(())
 }

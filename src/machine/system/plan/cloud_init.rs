@@ -35,7 +35,8 @@ impl Planner<'_> {
             return self.want(SETTINGS, Wanted::text(own));
         }
         let nothing = b"#cloud-config\n{}\n".to_vec();
-        let user_data = self.system.user_data.as_ref().filter(|it| !has_no_settings(it)).unwrap_or(&nothing);
+        let user_data =
+            self.system.user_data.as_ref().filter(|file| !has_no_settings(file)).unwrap_or(&nothing);
         // A new instance id makes cloud-init run again.
         let id: String = blake3::hash(user_data).to_hex().chars().take(16).collect();
         let instance = format!("bootfabric-{id}");
