@@ -98,11 +98,19 @@ fn members_admit_known_machines_until_an_operator_revokes_one_or_takes_that_over
     wait_until_booted(&site, "m1")?;
 
     // A revocation outlasts the machine's key.
+    let members = json(&site, "member ls")?;
+    let old = each(&members["members"]).find(|member| member["name"] == "m2").context("m2 is no member")?;
     site.home.tell("member revoke m2")?;
     site.machines["m2"].host()?.events().wait_for_name("not-admitted", DEADLINE)?;
     reset(&mut site, "m2")?;
-    refusal_of(&site, "m2", Some("revoked"))?;
-    site.home.tell("member admit m2")?;
+    // The old key may have asked too, and then stays listed for a while.
+    let m2 = site.machines["m2"].mac.to_string();
+    let new = eventually("the new key to wait", DEADLINE, || {
+        let members = json(&site, "member ls").ok()?;
+        let new = each(&members["waiting"]).find(|key| key["mac"] == m2 && key["node"] != old["node"])?;
+        new["node"].as_str().filter(|_| new["refusal"] == "revoked").map(str::to_owned)
+    })?;
+    site.home.tell(&format!("member admit {new}"))?;
     wait_until_booted(&site, "m2")?;
     reset(&mut site, "m2")?;
     wait_until_booted(&site, "m2")?;
