@@ -140,6 +140,13 @@ impl KnownHead {
         Signed::<S>::decode(&self.bytes).ok()?.unverified().ok()
     }
 
+    /// Returns what it adds to the [epoch](Heads::epoch).
+    fn weight(&self) -> u128 {
+        let head = &self.head;
+        let counts = head.membership().is_none() && !head.name.starts_with(REVOKED) && !head.is_archive();
+        if counts { head.generation.into() } else { 0 }
+    }
+
     /// Whether it replaces `other`, which has the same name.
     fn replaces(&self, other: &Self) -> bool {
         let rank = |known: &Self| (known.head.generation, known.head.target.is_none(), known.id);
@@ -153,7 +160,10 @@ pub struct Heads {
     trust_root: Option<TrustRoot>,
     /// The last grant that was verified.
     grant: Option<Grant>,
-    names: BTreeMap<String, KnownHead>,
+    /// Shared, because commands copy the table for each of their steps.
+    names: BTreeMap<String, Arc<KnownHead>>,
+    /// The sum of [`KnownHead::weight`].
+    weight: u128,
     /// The heads that lost against those in `names`, and that their signers did not know.
     lost: BTreeMap<String, Vec<KnownHead>>,
     losses: u64,
@@ -184,8 +194,30 @@ impl Heads {
     /// Does what [`Self::of`] does, without verifying the signatures that this table has verified.
     #[must_use]
     pub fn read_again(&self, trust_root: TrustRoot, signed: &[Bytes]) -> Self {
+        // Most stores have only gained some heads, or none.
+        if self.trust_root == Some(trust_root) && self.vouchers.is_empty() {
+            let mut next = self.clone();
+            for bytes in signed {
+                // Whatever is wrong with a head makes the two differ.
+                let _ = next.merge(bytes);
+            }
+            if next.to_store() == signed && next.revoked == self.revoked {
+                return next;
+            }
+        }
+        Self::of_verified(trust_root, signed, &|id| {
+            self.trust_root == Some(trust_root) && self.ids.contains(&id)
+        })
+    }
+
+    /// Does what [`Self::of`] does, without verifying the signature of a head whose id `is_verified` for this trust root.
+    #[must_use]
+    pub fn of_verified(
+        trust_root: TrustRoot,
+        signed: &[Bytes],
+        is_verified: &dyn Fn(ObjectId) -> bool,
+    ) -> Self {
         let mut heads = Self::new(trust_root);
-        let is_verified = |id| self.trust_root == Some(trust_root) && self.ids.contains(&id);
         for bytes in signed {
             match heads.merge_trusting(bytes, is_verified) {
                 // A store also has the lost heads.
@@ -251,7 +283,8 @@ impl Heads {
         if let Some(key) = new.head.revocation() {
             self.apply_revocation(key);
         }
-        self.names.insert(name.clone(), new);
+        self.weight += new.weight();
+        self.names.insert(name.clone(), Arc::new(new));
         self.review_lost(&name);
         if let Some(old) = old {
             self.note_loser(old);
@@ -259,7 +292,7 @@ impl Heads {
         if name.starts_with(Head::ARCHIVE) {
             self.apply_archive(&name);
         }
-        Ok(self.names.get(&name))
+        Ok(self.get(&name))
     }
 
     fn check_room(&self, kind: &str) -> Result<(), HeadError> {
@@ -271,7 +304,8 @@ impl Heads {
     }
 
     fn remove(&mut self, name: &str) -> Option<KnownHead> {
-        let old = self.names.remove(name)?;
+        let old = Arc::unwrap_or_clone(self.names.remove(name)?);
+        self.weight -= old.weight();
         self.archives.remove(name);
         self.ids.remove(&old.id);
         self.digests.flip(name, old.id.0.first_bits());
@@ -284,7 +318,7 @@ impl Heads {
     /// Returns the head with this name, withdrawn or not.
     #[must_use]
     pub fn get(&self, name: &str) -> Option<&KnownHead> {
-        self.names.get(name)
+        self.names.get(name).map(Arc::as_ref)
     }
 
     /// Returns the object that the name currently points to.
@@ -307,9 +341,7 @@ impl Heads {
     #[must_use]
     pub fn epoch(&self) -> u64 {
         let start = self.archived_weight().saturating_add(self.archives.len() as u64);
-        let others = self.names.values().filter(|known| known.head.membership().is_none());
-        let others = others.filter(|known| !known.head.name.starts_with(REVOKED) && !known.head.is_archive());
-        let sum = others.fold(start, |sum, known| sum.saturating_add(known.head.generation));
+        let sum = start.saturating_add(self.weight.try_into().unwrap_or(u64::MAX));
         (self.revoked.len() as u64).saturating_mul(REVOCATION).saturating_add(sum.min(REVOCATION - 1))
     }
 
@@ -318,7 +350,12 @@ impl Heads {
         self.names
             .range(prefix.to_owned()..)
             .take_while(move |(name, _)| name.starts_with(prefix))
-            .map(|(_, known)| known)
+            .map(|(_, known)| &**known)
+    }
+
+    /// Returns the ids of all heads.
+    pub fn ids(&self) -> impl Iterator<Item = ObjectId> {
+        self.ids.iter().copied()
     }
 
     /// Returns all signed heads, sorted by name.
@@ -453,6 +490,23 @@ pub(crate) mod tests {
 
     proptest! {
         #![proptest_config(ProptestConfig::with_cases(64))]
+
+        /// A store may have gained heads, or lost some, as one that was restored.
+        #[test]
+        fn a_table_that_is_read_again_equals_a_new_one(
+            said in prop::collection::vec((0..4u8, prop::option::of(0..3u8), 1..4u64, any::<[bool; 2]>()), 1..12),
+        ) {
+            let ann = operator(1, 2);
+            let [before, after] = [0, 1].map(|side| {
+                let known = said.iter().filter(|(.., sides)| sides[side]);
+                let signed = known.map(|(name, target, generation, _)| head(&ann, &format!("mark/n{name}"), target.map(hash), *generation));
+                Heads::of(ann.trust_root(), &signed.collect::<Vec<_>>())
+            });
+            let again = before.read_again(ann.trust_root(), &after.to_store());
+            prop_assert_eq!(again.to_store(), after.to_store());
+            prop_assert_eq!(again.digests(), after.digests());
+            prop_assert_eq!(again.epoch(), after.below("").map(|known| known.head.generation).sum::<u64>());
+        }
 
         /// The table matches the oracle, whatever the order of the heads and however often they repeat.
         #[test]

@@ -144,7 +144,7 @@ impl Heads {
             known.head.can_be_archived() && index.keys.binary_search(&key_of(&known.head.name)).is_ok()
         };
         let names: Vec<String> =
-            self.names.values().filter(is_listed).map(|it| it.head.name.clone()).collect();
+            self.below("").filter(is_listed).map(|known| known.head.name.clone()).collect();
         self.archives.insert(archive.to_owned(), index.into());
         for name in names {
             if self.get(&name).is_some_and(|known| self.is_covered(known)) {

@@ -89,7 +89,7 @@ impl Heads {
 
     /// Returns the heads in the table that `key` signed, sorted by name.
     pub fn signed_by(&self, key: OperatorId) -> impl Iterator<Item = &KnownHead> {
-        self.names.values().filter(move |known| known.operator == key)
+        self.below("").filter(move |known| known.operator == key)
     }
 
     /// Returns the highest generation that operators sign.
