@@ -250,5 +250,17 @@ fn is_raspberry_pi(key: &ClientKey) -> bool {
     key.mac().is_some_and(|[a, b, c, ..]| RASPBERRY_PI_OUIS.contains(&[a, b, c]))
 }
 
+impl serde::Serialize for ClientClass {
+    fn serialize<S: serde::Serializer>(&self, to: S) -> Result<S::Ok, S::Error> {
+        to.serialize_str(&self.to_string())
+    }
+}
+
+impl<'de> serde::Deserialize<'de> for ClientClass {
+    fn deserialize<D: serde::Deserializer<'de>>(from: D) -> Result<Self, D::Error> {
+        String::deserialize(from)?.parse().map_err(serde::de::Error::custom)
+    }
+}
+
 #[cfg(test)]
 mod tests;

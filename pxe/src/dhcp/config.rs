@@ -4,6 +4,7 @@
 
 use std::collections::BTreeSet;
 use std::net::{Ipv4Addr, Ipv6Addr};
+use std::sync::Arc;
 use std::time::Duration;
 
 use super::client::ClientKey;
@@ -137,7 +138,7 @@ pub struct Settings {
     /// This node's address as text, for `sname` and option 66.
     pub(super) server_name: String,
     pub(super) missing_files: MissingFiles,
-    reservations: Reservations,
+    reservations: Arc<Reservations>,
 }
 
 impl Settings {
@@ -145,7 +146,12 @@ impl Settings {
     ///
     /// # Errors
     /// [`ConfigError`] if the configuration is inconsistent.
-    pub fn new(mut config: Config) -> Result<Self, ConfigError> {
+    pub fn new(config: Config) -> Result<Self, ConfigError> {
+        Self::after(None, config)
+    }
+
+    /// Does what [`Self::new`] does, without checking reservations that the settings `before` have checked.
+    pub(super) fn after(before: Option<&Self>, mut config: Config) -> Result<Self, ConfigError> {
         if config.mode == Mode::Auto && !config.families.has_ipv4() {
             // Without IPv4, the node does not compete with a DHCPv4 server, and cannot probe for one.
             config.mode = Mode::Full;
@@ -163,7 +169,13 @@ impl Settings {
             return Err(ConfigError::EmptyPool(empty.subnet.network.address()));
         }
         check_overlap(&config.subnets)?;
-        let reservations = Reservations::new(&config.reservations, &config.subnets)?;
+        let is_same = |before: &&Self| {
+            before.config.subnets == config.subnets && before.config.reservations == config.reservations
+        };
+        let reservations = match before.filter(is_same) {
+            Some(before) => Arc::clone(&before.reservations),
+            None => Arc::new(Reservations::new(&config.reservations, &config.subnets)?),
+        };
         let server_name = config.server.to_string();
         Ok(Self { config, subnets, server_name, missing_files: MissingFiles::new(), reservations })
     }

@@ -3,13 +3,15 @@
 use std::fmt;
 use std::str::FromStr;
 
+use serde::{Deserialize, Serialize};
+
 use super::client::ClientKey;
 
 /// The UUID of a machine (SMBIOS 3.6 §7.2.1) in network order, as it is printed.
 ///
 /// In option 97 (RFC 4578 §2.3) EDK2 sends the first three fields in little endian, as the SMBIOS table stores them;
 /// iPXE sends them in network order. Reservations match both.
-#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub struct MachineId(pub [u8; 16]);
 
 impl MachineId {
@@ -86,7 +88,7 @@ impl fmt::Debug for MachineId {
 }
 
 /// What a reservation identifies its client by, in order of precedence.
-#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
+#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub enum ClientMatch {
     /// The hardware address.
     Hardware(ClientKey),

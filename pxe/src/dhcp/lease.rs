@@ -20,7 +20,7 @@ use super::time::Time;
 pub const MAX_REMAINING: Duration = Duration::from_hours(24);
 
 /// Lease times.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub struct LeaseTimes {
     /// Lease time of a boot stage. It is short because boot stages release no addresses. For
     /// [`super::table::STALE_KEEP`] after its end, other clients get the address only if no other one is free.

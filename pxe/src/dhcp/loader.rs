@@ -6,10 +6,12 @@ use std::collections::{BTreeMap, HashMap};
 use std::net::{Ipv4Addr, Ipv6Addr};
 use std::str::FromStr;
 
+use serde::{Deserialize, Serialize};
+
 use super::class::{Architecture, ClientClass, canonical as canonical_arch};
 
 /// A boot file: how it is fetched and under which name.
-#[derive(Debug, Clone, PartialEq, Eq)]
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Loader {
     /// By TFTP from the answering node.
     Tftp(String),
@@ -84,7 +86,7 @@ pub type MissingFiles = BTreeMap<String, Option<Ipv4Addr>>;
 pub struct BadLoader;
 
 /// The loader of each client class. Classes without an entry get an address and no boot file.
-#[derive(Debug, Clone, PartialEq, Eq)]
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct LoaderTable {
     loaders: HashMap<ClientClass, Loader>,
     notices: HashMap<ClientClass, Loader>,

@@ -5,6 +5,8 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::Ipv4Addr;
 
+use serde::{Deserialize, Serialize};
+
 use super::config_error::ConfigError;
 use super::identity::{ClientIdentity, ClientMatch};
 use super::lease::LeaseTimes;
@@ -12,7 +14,7 @@ use super::loader::LoaderTable;
 use super::subnet::Subnet;
 
 /// Settings of one client that replace the general ones.
-#[derive(Debug, Clone, PartialEq, Eq)]
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Overrides {
     /// Loaders by class; they replace those of [`Config::loaders`](super::Config::loaders).
     pub loaders: LoaderTable,
@@ -32,7 +34,7 @@ impl Default for Overrides {
 
 /// A client that the operator configured. Several may have one name: a machine with two interfaces.
 /// Those may have the same address, which then goes to the one that asked last.
-#[derive(Debug, Clone, PartialEq, Eq)]
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Reservation {
     /// What identifies the client.
     pub client: ClientMatch,

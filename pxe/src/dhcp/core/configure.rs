@@ -56,8 +56,10 @@ impl Core {
     pub fn configure(&mut self, now: Time, config: Config) -> Result<(), ConfigError> {
         self.advance(now);
         let Config { mode, server, own, fabric, families, is_operator, .. } = self.settings.config;
-        let mut settings =
-            Settings::new(Config { mode, server, own, fabric, families, is_operator, ..config })?;
+        let mut settings = Settings::after(
+            Some(&self.settings),
+            Config { mode, server, own, fabric, families, is_operator, ..config },
+        )?;
         settings.missing_files = std::mem::take(&mut self.settings.missing_files);
         let link = |settings: &Settings| settings.subnets.first().map(|served| served.pool.clone());
         if link(&self.settings) != link(&settings) {
