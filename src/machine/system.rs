@@ -244,8 +244,16 @@ pub fn apply_with(system: &System, root: &Root, options: &Options) -> io::Result
     // Lock only on systems that have such programs.
     let users = root.root.change(USERS_LOCK).ok();
     let may_change_users = users.as_ref().is_none_or(lock_users);
-    let backup = root.backup()?;
-    let Plan { texts, nodes, mut problems, lacks_users, questions, .. } = plan::plan(system, root, &backup);
+    let mut backup = root.backup()?;
+    let Plan { texts, hosts, nodes, mut problems, lacks_users, questions, .. } =
+        plan::plan_after(options.written.hosts, system, root, &backup);
+    // The lines of an `/etc/hosts` that needs no change are copied only if something else has to be saved.
+    let is_settled = hosts.is_some() && texts.iter().all(|text| text.path != HOSTS);
+    let of_hosts = if is_settled { backup.lines.remove_entry(HOSTS) } else { None };
+    let save = |mut backup: Backup| {
+        backup.lines.extend(of_hosts.clone());
+        root.save_backup(&backup)
+    };
     if lacks_users {
         return Err(io::Error::other(problems.join("; ")));
     }
@@ -301,12 +309,12 @@ pub fn apply_with(system: &System, root: &Root, options: &Options) -> io::Result
         both.lines.insert(path.clone(), changed.during(&old));
     }
     if both != backup {
-        root.save_backup(&both)?;
+        save(both.clone())?;
     }
 
     let mut applied = Applied { problems, questions: Questions(questions), ..Applied::default() };
     let notes = options.notes.as_ref().and_then(|path| Notes::open(path, &mut applied).ok());
-    let mut expected = Expected::of(&texts, &nodes);
+    let mut expected = Expected::of(&texts, hosts, &nodes);
     let mut untouched = expected.same_as(&options.written);
     untouched.retain(|path| !options.repairs || drift::may_differ(system, path));
     let mut writer = Writer { applied, notes, untouched };
@@ -365,7 +373,7 @@ pub fn apply_with(system: &System, root: &Root, options: &Options) -> io::Result
         }
     }
     if next != both {
-        root.save_backup(&next)?;
+        save(next.clone())?;
     }
     let is_planned = |path: &str| next.nodes.contains_key(path) || !nodes.contains_key(path);
     expected.retain(|path| is_planned(path) && !writer.applied.failed.contains(path));
@@ -383,11 +391,11 @@ pub fn name_others(
     wrong: &BTreeSet<IpAddr>,
 ) -> io::Result<()> {
     let _lock = root.lock()?;
-    let is_written_whole = root.backup()?.nodes.contains_key(HOSTS);
     let Node::File { content, owner } = root.node(HOSTS)? else { return Ok(()) };
     let text = lines::decode(&content);
     let renewed = present::renew(&text, now, wrong);
-    if is_written_whole || renewed == text {
+    // An operator may write the whole file.
+    if renewed == text || root.backup()?.nodes.contains_key(HOSTS) {
         return Ok(());
     }
     root.set(HOSTS, &Node::File { content: lines::encode(&renewed), owner })

@@ -17,7 +17,8 @@ use model::text::Printable;
 use serde::{Deserialize, Serialize};
 
 use super::accounts::{self, GROUP, GSHADOW, PASSWD, SHADOW};
-use super::plan::{self, Text, Wanted, is_below};
+use super::plan::{self, SettledHosts, Text, Wanted, is_below};
+use super::present::HOSTS;
 use super::{Root, units};
 
 /// Largest file for which a diff is made, in bytes.
@@ -28,11 +29,17 @@ const MAX_WIDTH: usize = 160;
 
 /// A hash of the plan of each path that was written. A successor process reads them.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Fingerprints(BTreeMap<String, Hash>);
+pub struct Fingerprints {
+    paths: BTreeMap<String, Hash>,
+    pub(super) hosts: Option<SettledHosts>,
+}
 
 /// What the paths of an applied plan must go on having.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
-pub struct Expected(BTreeMap<String, Expectation>);
+pub struct Expected {
+    paths: BTreeMap<String, Expectation>,
+    hosts: Option<SettledHosts>,
+}
 
 #[derive(Debug, Clone, PartialEq, Eq)]
 enum Expectation {
@@ -42,19 +49,24 @@ enum Expectation {
 }
 
 impl Expected {
-    pub(super) fn of(texts: &[Text], nodes: &BTreeMap<String, Wanted>) -> Self {
+    pub(super) fn of(texts: &[Text], hosts: Option<SettledHosts>, nodes: &BTreeMap<String, Wanted>) -> Self {
         let mut all = BTreeMap::new();
+        all.extend(
+            hosts
+                .and_then(|hosts| hosts.fingerprint)
+                .map(|hash| (HOSTS.to_owned(), Expectation::Lines(hash))),
+        );
         for text in texts {
             all.extend(text.fingerprint.map(|hash| (text.path.to_owned(), Expectation::Lines(hash))));
         }
         for (path, wanted) in nodes.iter().filter(|(_, wanted)| !wanted.stays) {
             all.insert(path.clone(), Expectation::Whole(wanted.clone()));
         }
-        Self(all)
+        Self { paths: all, hosts }
     }
 
     pub(super) fn retain(&mut self, keeps: impl Fn(&str) -> bool) {
-        self.0.retain(|path, _| keeps(path));
+        self.paths.retain(|path, _| keeps(path));
     }
 
     /// Returns the hash of each path's plan.
@@ -67,13 +79,13 @@ impl Expected {
             };
             Some((path.clone(), hash))
         };
-        Fingerprints(self.0.iter().filter_map(fingerprint).collect())
+        Fingerprints { paths: self.paths.iter().filter_map(fingerprint).collect(), hosts: self.hosts }
     }
 
     /// Returns the paths whose plan is the one that was `written`.
     pub(super) fn same_as(&self, written: &Fingerprints) -> BTreeSet<String> {
-        let all = self.fingerprints().0.into_iter();
-        all.filter(|(path, hash)| written.0.get(path) == Some(hash)).map(|(path, _)| path).collect()
+        let all = self.fingerprints().paths.into_iter();
+        all.filter(|(path, hash)| written.paths.get(path) == Some(hash)).map(|(path, _)| path).collect()
     }
 }
 
@@ -109,6 +121,7 @@ pub struct FileWatch {
     root: Root,
     system: System,
     paths: Vec<Watched>,
+    hosts: Option<SettledHosts>,
 }
 
 impl FileWatch {
@@ -119,14 +132,14 @@ impl FileWatch {
     pub fn new(top: &Path, system: System, expected: Expected) -> io::Result<Self> {
         let root = if top == Path::new("/") { Root::open(top)? } else { Root::with_own_run(top)? };
         let mut paths = Vec::new();
-        for (path, expectation) in expected.0 {
+        for (path, expectation) in expected.paths {
             let is_free = matches!(&expectation, Expectation::Whole(wanted) if wanted.only_at_first);
             if !is_free && !may_differ(&system, &path) {
                 let place = top.join(path.trim_start_matches('/'));
                 paths.push(Watched { path, place, expectation, stamp: None, differences: Vec::new() });
             }
         }
-        Ok(Self { root, system, paths })
+        Ok(Self { root, system, paths, hosts: expected.hosts })
     }
 
     /// Returns the present differences. Reads only the paths that have changed since the last call.
@@ -149,7 +162,7 @@ impl FileWatch {
             }
         }
         if changed_texts && let Ok(backup) = self.root.backup() {
-            let texts = plan::plan(&self.system, &self.root, &backup).texts;
+            let texts = plan::plan_after(self.hosts, &self.system, &self.root, &backup).texts;
             for watched in
                 self.paths.iter_mut().filter(|watched| matches!(watched.expectation, Expectation::Lines(_)))
             {

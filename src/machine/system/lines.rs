@@ -14,6 +14,9 @@ const ESCAPES: RangeInclusive<char> = '\u{f780}'..='\u{f7ff}';
 
 /// Reads text of any encoding: each byte that is not UTF-8 becomes a character of its own, which [`encode`] turns back.
 pub(super) fn decode(bytes: &[u8]) -> String {
+    if bytes.is_ascii() {
+        return String::from_utf8_lossy(bytes).into_owned();
+    }
     let escape = |byte: &u8| char::from_u32(0xf700 + u32::from(*byte)).unwrap_or(char::REPLACEMENT_CHARACTER);
     let mut text = String::with_capacity(bytes.len());
     for part in bytes.utf8_chunks() {
@@ -109,6 +112,7 @@ impl Changed {
         let mut both = self.clone();
         for (key, old) in &old.lines {
             match both.lines.get_mut(key) {
+                Some(line) if line.now == old.now => {}
                 Some(line) => line.last = Some(old.now.clone()),
                 None => {
                     both.lines.insert(key.clone(), old.clone());

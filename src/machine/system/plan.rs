@@ -20,8 +20,10 @@ use std::collections::{BTreeMap, BTreeSet};
 use config::configuration::file::field;
 use config::configuration::system::{Content, File, System};
 use config::review::image::Fault;
+use fabric::codec;
 use fabric::id::Hash;
 use linux::root_dir::{Node, Owner};
+use serde::{Deserialize, Serialize};
 
 use super::inquiry::{Lookup, Question};
 use super::lines::{Changed, Format, decode, encode, leave, redo, undo};
@@ -70,6 +72,8 @@ fn first_word(line: &str) -> Option<&str> {
 pub(crate) struct Plan {
     /// Files that are edited line by line.
     pub(super) texts: Vec<Text>,
+    /// The state of `/etc/hosts` after the plan. If the file has that already, it is not among the `texts`.
+    pub(super) hosts: Option<SettledHosts>,
     /// Everything else by path.
     pub(super) nodes: BTreeMap<String, Wanted>,
     /// What cannot be done, with the remedy.
@@ -99,6 +103,15 @@ pub(super) struct Text {
     /// A hash of the configured lines; `None` if there are none.
     pub(super) fingerprint: Option<Hash>,
     pub(super) owner: Owner,
+}
+
+/// A state of `/etc/hosts` in which a plan finds nothing to do. Planning a line for each of thousands of machines is slow.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+pub(super) struct SettledHosts {
+    /// The hash of the text, and of the names that it must have.
+    state: Hash,
+    /// The [`Text::fingerprint`] of the file.
+    pub(super) fingerprint: Option<Hash>,
 }
 
 /// A line-edited file as the root has it.
@@ -168,6 +181,16 @@ pub(super) fn contents(Plan { texts, nodes, problems, .. }: Plan) -> (Vec<(Strin
 }
 
 pub(super) fn plan(system: &System, root: &Root, backup: &Backup) -> Plan {
+    plan_after(None, system, root, backup)
+}
+
+/// Does what [`plan`] does, but leaves `/etc/hosts` out if it still is as an earlier plan has `settled` it.
+pub(super) fn plan_after(
+    settled: Option<SettledHosts>,
+    system: &System,
+    root: &Root,
+    backup: &Backup,
+) -> Plan {
     let mut planner = Planner {
         system,
         root,
@@ -180,7 +203,7 @@ pub(super) fn plan(system: &System, root: &Root, backup: &Backup) -> Plan {
         lookups: BTreeMap::new(),
     };
     planner.accounts();
-    planner.names();
+    planner.names(settled);
     planner.resolver();
     planner.time_zone();
     planner.locale();
@@ -321,11 +344,19 @@ impl Planner<'_> {
     }
 
     /// Plans the host name and `/etc/hosts`.
-    fn names(&mut self) {
+    fn names(&mut self, settled: Option<SettledHosts>) {
         let System { name, hosts, files, .. } = self.system;
         self.want("/etc/hostname", Wanted::text(format!("{name}\n")));
         // An operator may write the whole file.
         if files.contains_key(HOSTS) {
+            return;
+        }
+        let names = codec::encode("hosts", &(name, &**hosts)).unwrap_or_default();
+        let state = |text: &str| Hash::of(&[&names, present::without(text).as_bytes()].concat());
+        if let Node::File { content, .. } = self.before(HOSTS)
+            && settled.is_some_and(|settled| settled.state == state(&decode(&content)))
+        {
+            self.plan.hosts = settled;
             return;
         }
         let key = first_word;
@@ -352,6 +383,9 @@ impl Planner<'_> {
                 .map(|(address, names)| (address.to_string(), format!("{address}\t{}", names.join(" ")))),
         );
         self.lines(HOSTS, text, lines, format);
+        let planned = self.plan.texts.iter().find(|text| text.path == HOSTS);
+        self.plan.hosts =
+            planned.map(|text| SettledHosts { state: state(&text.now), fingerprint: text.fingerprint });
     }
 
     /// Plans the name servers and the search domains.

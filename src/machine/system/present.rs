@@ -43,7 +43,8 @@ pub(super) fn keep(text: String, found: &str) -> String {
 /// Updates the marked lines from `now`, which maps addresses to names, and disables the lines of the `wrong` addresses.
 /// An offline machine keeps its line until another machine gets its address, or its fixed address counts again.
 pub(super) fn renew(text: &str, now: &BTreeMap<IpAddr, Vec<String>>, wrong: &BTreeSet<IpAddr>) -> String {
-    let is_wrong = |line: &str| address_of(line).is_some_and(|address| wrong.contains(&address));
+    let is_wrong =
+        |line: &str| !wrong.is_empty() && address_of(line).is_some_and(|address| wrong.contains(&address));
     let plain = without(text);
     // A machine takes the other names of its fixed address along.
     let mut disabled = HashMap::new();
@@ -71,6 +72,10 @@ fn disable(text: &str, is_wrong: impl Fn(&str) -> bool) -> String {
 
 /// Appends the `lines` whose address and names `text` lacks. Among them, a name may have one line for each family.
 fn append(mut text: String, lines: impl Iterator<Item = String>) -> String {
+    let mut lines = lines.peekable();
+    if lines.peek().is_none() {
+        return text;
+    }
     let taken: HashSet<String> = text.lines().flat_map(words).map(str::to_owned).collect();
     let mut added: HashSet<(String, bool)> = HashSet::new();
     for line in lines {

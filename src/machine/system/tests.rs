@@ -633,3 +633,34 @@ proptest! {
         prop_assert_eq!(difference(&tree(changed.path()), &tree(image.path())), Vec::<String>::new());
     }
 }
+
+#[test]
+fn settled_hosts_are_planned_again_only_if_they_or_the_file_change() {
+    let root = debian();
+    let opened = Root::with_own_run(root.path()).unwrap();
+    let path = root.path().join("etc/hosts");
+    let original = fs::read_to_string(&path).ok();
+    let mut written = Fingerprints::default();
+    let mut apply = |system: &System| {
+        let is_planned = |plan: plan::Plan| plan.texts.iter().any(|text| text.path == HOSTS);
+        let was_planned =
+            is_planned(plan::plan_after(written.hosts, system, &opened, &opened.backup().unwrap()));
+        let options = Options { written: written.clone(), repairs: true, ..Options::default() };
+        written = apply_with(system, &opened, &options).unwrap().expected.fingerprints();
+        was_planned
+    };
+    let with_head = |more: &str| system(&format!("hosts.'10.77.0.60' = 'head'\n{more}"));
+    assert!(apply(&with_head("")));
+    let settled = fs::read_to_string(&path).unwrap();
+    assert!(!apply(&with_head("all.files.'/etc/new'.text = 'x'")));
+    assert!(!apply(&with_head("")));
+
+    fs::write(&path, settled.replace("10.77.0.60\thead\n", "")).unwrap();
+    assert!(apply(&with_head("")));
+    assert!(fs::read_to_string(&path).unwrap().contains("\thead\n"));
+    assert!(!apply(&with_head("all.files.'/etc/new'.text = 'x'")));
+    // The originals of the lines have outlasted the calls that left the file alone.
+    assert!(apply(&system("")));
+    let text = fs::read_to_string(&path).unwrap();
+    assert!(!text.contains("head") && text.starts_with(&original.unwrap_or_default()), "{text}");
+}
