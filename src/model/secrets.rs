@@ -5,6 +5,8 @@ mod compressed;
 mod passwords;
 mod redact;
 
+use std::sync::LazyLock;
+
 use memchr::memmem;
 
 use crate::encoding::decode_lossy;
@@ -107,11 +109,14 @@ pub fn find_key(content: &[u8]) -> Option<Found> {
     if content.starts_with(BACKUP.as_bytes()) {
         return Some(Found { kind: Kind::Backup, line: 1 });
     }
-    if let Some(line) = line_of_key(content, &FABRIC_KEYS, u8::is_ascii_hexdigit) {
+    // Preparing a search takes longer than searching a small file.
+    static OF_FABRIC: LazyLock<Vec<Mark>> = LazyLock::new(|| marks(&FABRIC_KEYS));
+    static OF_OTHERS: LazyLock<Vec<Mark>> = LazyLock::new(|| marks(&PRIVATE_KEYS));
+    if let Some(line) = line_of_key(content, &OF_FABRIC, u8::is_ascii_hexdigit) {
         return Some(Found { kind: Kind::FabricKey, line });
     }
     let is_base64 = |byte: &u8| byte.is_ascii_alphanumeric() || b"+/".contains(byte);
-    let line = line_of_key(content, &PRIVATE_KEYS, is_base64)?;
+    let line = line_of_key(content, &OF_OTHERS, is_base64)?;
     Some(Found { kind: Kind::PrivateKey, line })
 }
 
@@ -130,11 +135,18 @@ fn is_utf16(content: &[u8]) -> bool {
     matches!(content, [0xff, 0xfe, ..] | [0xfe, 0xff, ..])
 }
 
+/// The search for what comes in front of a key, and within how many bytes the key must begin.
+type Mark = (memmem::Finder<'static>, usize);
+
+fn marks(texts: &[(&'static str, usize)]) -> Vec<Mark> {
+    texts.iter().map(|(text, distance)| (memmem::Finder::new(*text), *distance)).collect()
+}
+
 /// Returns the line of the first mark that a key follows.
-fn line_of_key(content: &[u8], marks: &[(&str, usize)], is_digit: fn(&u8) -> bool) -> Option<usize> {
+fn line_of_key(content: &[u8], marks: &[Mark], is_digit: fn(&u8) -> bool) -> Option<usize> {
     for (mark, distance) in marks {
-        for at in memmem::find_iter(content, mark) {
-            let after = content.get(at + mark.len()..).unwrap_or_default();
+        for at in mark.find_iter(content) {
+            let after = content.get(at + mark.needle().len()..).unwrap_or_default();
             if after.windows(KEY_LENGTH).take(distance + 1).any(|run| run.iter().all(is_digit)) {
                 return Some(1 + memchr::memchr_iter(b'\n', content.get(..at)?).count());
             }

@@ -1,9 +1,10 @@
 //! Reads an archive several times, and notices if it changes meanwhile.
 //!
-//! The file stays open, so one that is renamed into its place does not count.
+//! The file stays open, so one that is renamed into its place does not count. What another program has unpacked is kept in a
+//! temporary file for the later passes, as long as there is ample room.
 
 use std::fs::File;
-use std::io::{self, BufReader, Read, Seek};
+use std::io::{self, BufReader, Read, Seek, Write};
 use std::path::{Path, PathBuf};
 use std::sync::OnceLock;
 use std::time::SystemTime;
@@ -28,6 +29,8 @@ pub(super) struct ArchiveFile {
     stamp: (u64, SystemTime),
     /// The hash of its content, once all of that was read.
     hash: OnceLock<blake3::Hash>,
+    /// All of its content, if a pass has kept that.
+    unpacked: OnceLock<File>,
 }
 
 fn stamp(file: &File) -> io::Result<(u64, SystemTime)> {
@@ -40,18 +43,27 @@ impl ArchiveFile {
         let unreadable = |source| cannot_read(path, source);
         let file = File::open(path).map_err(unreadable)?;
         let stamp = stamp(&file).map_err(unreadable)?;
-        Ok(Self { path: path.to_owned(), file, needs_end, stamp, hash: OnceLock::new() })
+        Ok(Self {
+            path: path.to_owned(),
+            file,
+            needs_end,
+            stamp,
+            hash: OnceLock::new(),
+            unpacked: OnceLock::new(),
+        })
     }
 
     /// Begins to read it. The earlier reader must have been dropped, because they share a position.
     pub(super) fn read(&self) -> anyhow::Result<Archive<'_>> {
         let open = || {
-            let mut file = self.file.try_clone()?;
+            let mut file = self.unpacked.get().unwrap_or(&self.file).try_clone()?;
             file.rewind()?;
-            Unpacked::rest_of(file)
+            if self.unpacked.get().is_some() { Ok(Unpacked::Plain(file)) } else { Unpacked::rest_of(file) }
         };
+        let content = open().with_context(|| self.unreadable())?;
+        let is_slow = matches!(content, Unpacked::Program(..)) && self.hash.get().is_none();
         let hashed =
-            Hashed { content: open().with_context(|| self.unreadable())?, hasher: blake3::Hasher::new() };
+            Hashed { content, hasher: blake3::Hasher::new(), spool: is_slow.then(Spool::new).flatten() };
         let reader = TarReader::new(BufReader::with_capacity(PIECE, hashed)).ignoring(rules::is_login_record);
         Ok(Archive { file: self, reader, count: 0 })
     }
@@ -72,16 +84,40 @@ impl ArchiveFile {
     }
 }
 
+/// A temporary file, and how many more bytes it may take.
+struct Spool {
+    file: File,
+    room: u64,
+}
+
+impl Spool {
+    /// Returns one that takes a quarter of the free space at most: the directory may be in memory.
+    fn new() -> Option<Self> {
+        let file = tempfile::tempfile().ok()?;
+        let space = nix::sys::statvfs::fstatvfs(&file).ok()?;
+        Some(Self { file, room: space.blocks_available().saturating_mul(space.fragment_size()) / 4 })
+    }
+
+    /// Appends `bytes`; `None` if they do not fit.
+    fn with(mut self, bytes: &[u8]) -> Option<Self> {
+        self.room = self.room.checked_sub(bytes.len() as u64)?;
+        self.file.write_all(bytes).ok().map(|()| self)
+    }
+}
+
 /// Hashes what is read.
 pub(super) struct Hashed {
     content: Unpacked,
     hasher: blake3::Hasher,
+    spool: Option<Spool>,
 }
 
 impl Read for Hashed {
     fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
         let length = self.content.read(buffer)?;
-        self.hasher.update(buffer.get(..length).unwrap_or_default());
+        let bytes = buffer.get(..length).unwrap_or_default();
+        self.hasher.update(bytes);
+        self.spool = self.spool.take().and_then(|spool| spool.with(bytes));
         Ok(length)
     }
 }
@@ -109,11 +145,14 @@ impl Archive<'_> {
         let end = if file.needs_end && self.count > 0 { self.reader.check_end() } else { Ok(()) };
         let mut rest = self.reader.into_inner();
         io::copy(&mut rest, &mut io::sink()).with_context(|| file.unreadable())?;
-        let Hashed { content, hasher } = rest.into_inner();
+        let Hashed { content, hasher, spool } = rest.into_inner();
         content.finish().with_context(|| file.unreadable())?;
         end.map_err(|source| file.refuse(source))?;
         let hash = hasher.finalize();
         ensure!(*file.hash.get_or_init(|| hash) == hash, changed(&file.path));
+        if let Some(spool) = spool {
+            file.unpacked.get_or_init(|| spool.file);
+        }
         Ok(())
     }
 }

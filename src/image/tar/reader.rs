@@ -379,9 +379,13 @@ fn until_nul(bytes: &[u8]) -> &[u8] {
 fn has_valid_checksum(header: &Header) -> bool {
     let mut blanked = header.clone();
     blanked.as_old_mut().cksum.fill(b' ');
-    let sum = |value: fn(u8) -> i64| blanked.as_bytes().iter().map(|&byte| value(byte)).sum();
-    let sums: [i64; 2] = [sum(i64::from), sum(|byte| byte.cast_signed().into())];
-    header.cksum().is_ok_and(|stored| sums.contains(&stored.into()))
+    let mut unsigned = 0;
+    let mut signed = 0;
+    for byte in blanked.as_bytes() {
+        unsigned += i64::from(*byte);
+        signed += i64::from(byte.cast_signed());
+    }
+    header.cksum().is_ok_and(|stored| [unsigned, signed].contains(&stored.into()))
 }
 
 /// Returns `name` as a path in the root. Absolute names start at the root, as in container tools and GNU tar.

@@ -65,13 +65,16 @@ pub(super) fn find(path: &str, content: &[u8]) -> Option<Found> {
     let is_shadow = ["etc/shadow", "etc/gshadow"].contains(&path.trim_end_matches('-'));
     let has_addresses =
         whole_path.ends_with("/.git/config") || REPOSITORIES.iter().any(|start| path.starts_with(start));
-    for (line, text) in (1..).zip(String::from_utf8_lossy(content).lines()) {
+    let text = String::from_utf8_lossy(content);
+    // One search in the whole file spares one in each line.
+    let may_be_inside = text.contains("://") || WORDS.iter().any(|(word, _)| text.contains(word));
+    for (line, text) in (1..).zip(text.lines()) {
         let words = if has_addresses && has_password(text) {
             Some("password")
         } else if is_shadow {
             has_hash(text).then_some("password hash")
         } else {
-            in_any_file(text)
+            in_any_file(text, may_be_inside)
         };
         if let Some(words) = words {
             return Some(Found { kind: Kind::Likely(words), line });
@@ -97,18 +100,20 @@ fn has_hash(line: &str) -> bool {
     !hash.is_empty() && !hash.starts_with(['*', '!'])
 }
 
-fn in_any_file(line: &str) -> Option<&'static str> {
-    if line.trim_start().starts_with('#') {
-        return None;
-    }
-    if let Some((_, words)) = WORDS.iter().find(|(word, _)| line.contains(word)) {
+/// Looks at the beginning of a line, and at the rest if a secret `may_be_inside`.
+fn in_any_file(line: &str, may_be_inside: bool) -> Option<&'static str> {
+    let command = line.split_whitespace().next().filter(|word| !word.starts_with('#'))?;
+    if may_be_inside && let Some((_, words)) = WORDS.iter().find(|(word, _)| line.contains(word)) {
         return Some(words);
     }
-    let command = line.split_whitespace().next().unwrap_or_default();
     let starts_kernel = LOADER_COMMANDS.iter().any(|known| known.eq_ignore_ascii_case(command));
-    let has_answer = has_kickstart_password(line) || has_preseed_password(line);
-    if has_login(line) || has_answer || starts_kernel && in_arguments(line).next().is_some() {
+    let has_answer = has_kickstart_password(line) || command == "d-i" && has_preseed_password(line);
+    if may_be_inside && has_login(line) || has_answer || starts_kernel && in_arguments(line).next().is_some()
+    {
         return Some("password");
+    }
+    if !LINES.iter().any(|(start, _)| start.starts_with(command) || command.starts_with(start)) {
+        return None;
     }
     let line: String = line.chars().filter(|letter| !letter.is_whitespace()).collect();
     let starts = |start: &str| line.strip_prefix(start).is_some_and(|value| !is_locked(value));
@@ -144,9 +149,9 @@ fn has_preseed_password(line: &str) -> bool {
 fn has_kickstart_password(line: &str) -> bool {
     /// The length of the shortest hash of crypt(5). A shorter word matches no password.
     const SHORTEST_HASH: usize = 13;
-    let is_crypted = line.contains(" --iscrypted");
     let is_secret = |value: &str| {
-        !is_locked(value) && (!is_crypted || value.contains('$') || value.len() >= SHORTEST_HASH)
+        !is_locked(value)
+            && (!line.contains(" --iscrypted") || value.contains('$') || value.len() >= SHORTEST_HASH)
     };
     let mut words = line.split_whitespace().take_while(|word| !word.starts_with('#'));
     match words.next() {
