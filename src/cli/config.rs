@@ -387,7 +387,7 @@ fn show(args: &ShowArgs) -> anyhow::Result<()> {
         (name, explained)
     };
     if explained.iter().any(|value| value.field.starts_with("network."))
-        && let Ok(configuration) = Configuration::read(&files, &settings)
+        && let Ok(configuration) = fabric.read(&files, &settings)
     {
         configuration.add_derived_addresses(&node, &mut explained);
     }

@@ -182,7 +182,7 @@ fn switch(args: &NodeArgs, node: i32, exe: &Path, program: &Path, failed: fn()) 
     // As the reload command of a service, this process continues the node's journal.
     run_node(start, events, super::log::is_journal()).context("the node is not upgraded")?;
     // The node answers as soon as it has taken over again.
-    ask_node::<Status>(&args.state, &Request::Status, Some(RESTART_TIMEOUT))
+    ask_node::<Status>(&args.state, &Request::STATUS, Some(RESTART_TIMEOUT))
         .context("the node did not start again: see its log")?;
     let now = served_by(&socket_path(&args.state))?;
     let shown = program.display();

@@ -117,7 +117,7 @@ fn show(args: &Args) -> anyhow::Result<()> {
     if args.watch {
         return watch::run(node, selection, args.json);
     }
-    let mut answer: Value = ask_node(&node.state, &Request::Status, None)?;
+    let mut answer: Value = ask_node(&node.state, &Request::STATUS, None)?;
     let everything = || node.ask_fleet::<Changes>(Query::Changes { since: None, wait: 0 });
     if args.json && !selection.is_all() {
         let fleet = everything()?;

@@ -29,7 +29,7 @@ pub(super) struct TargetArgs {
     pub(super) node: NodeArgs,
     /// The heads as the command has last read them. A command that polls verifies only the new ones.
     #[arg(skip)]
-    verified: Arc<Mutex<Heads>>,
+    verified: Arc<Mutex<Option<Heads>>>,
 }
 
 /// Whether `fabric` may have machines: a node with its store has seen another one, or the store was restored.
@@ -90,8 +90,13 @@ impl TargetArgs {
         convert_old(&self.home()?, &path)?;
         let store = Store::open_reader(&path, StoreOptions::default())?;
         let mut verified = self.verified.lock().unwrap_or_else(PoisonError::into_inner);
-        *verified = verified.read_again(trust_root, &store.signed_heads()?);
-        Ok(Fabric { store, trust_root, heads: verified.clone() })
+        let cache = self.home()?.cache(trust_root);
+        let signed = store.signed_heads()?;
+        let heads = verified
+            .as_ref()
+            .map_or_else(|| cache.heads(&signed), |last| last.read_again(trust_root, &signed));
+        *verified = Some(heads.clone());
+        Ok(Fabric { store, trust_root, heads, cache: Some(cache) })
     }
 
     /// Returns the answer of this machine's node; `None` if there is no node of the `fabric`.
@@ -111,7 +116,7 @@ impl TargetArgs {
         if self.node_store(&fabric.trust_root)?.is_none() {
             return Ok(None);
         }
-        Ok(Some(ask_node(&self.node.state, &Request::Status, None)?))
+        Ok(Some(ask_node(&self.node.state, &Request::STATUS, None)?))
     }
 
     /// Returns the signed rollouts with the progress that this machine's node knows.

@@ -7,6 +7,7 @@
 //! | [`mod@file`], [`layer`] | the sections and fields as they are written; how layers override each other |
 //! | [`words`], `options`, [`names`] | the values: names, addresses, DHCP options, `n[01-32]` |
 //! | `check`, `nodes`, `problem`, `hints` | validation, which reports all errors at once |
+//! | `machine_list` | the machines and devices, which configurations share |
 //! | `members` | the groups that list their machines |
 //! | [`rules`] | how machines may be restarted |
 //! | `reservations` | the DHCP reservations, with indexes |
@@ -53,6 +54,7 @@ pub mod hosts;
 pub(crate) mod interfaces;
 pub mod layer;
 mod leased_network;
+mod machine_list;
 mod members;
 pub mod modes;
 mod module_args;
@@ -88,10 +90,12 @@ use pxe::dhcp::loader::LoaderTable;
 use pxe::dhcp::packet::OptionCode;
 pub use pxe::dhcp::{Authority, Subnet};
 use pxe::dhcp::{ClientKey, Config, Network};
+use serde::{Deserialize, Serialize};
 
 pub use file::OneOrMany;
 use file::Written;
 use layer::SystemLayer;
+pub use machine_list::MachineList;
 use model::ports::Ports;
 pub use problem::Problem;
 pub use problem::Problems;
@@ -120,7 +124,6 @@ pub struct Configuration {
     /// Whether the field `http-port` is set.
     names_http_port: bool,
     names_own_pool: bool,
-    reservations: reservations::Reservations,
     loaders: LoaderTable,
     times: LeaseTimes,
     /// Kernel arguments of unlisted machines.
@@ -139,18 +142,7 @@ pub struct Configuration {
     pub(crate) group_sections: BTreeSet<String>,
     /// The groups whose settings unlisted machines have. Only [`Self::for_outside_host`] gives them any.
     unlisted_groups: Vec<String>,
-    /// System settings by the name of their `[node]` section.
-    sections: Vec<(String, Arc<SystemLayer>)>,
-    /// The machines by name.
-    pub(crate) machines: BTreeMap<String, Machine>,
-    /// The names of the machines of each group that has some.
-    members: BTreeMap<String, Vec<String>>,
-    /// Machine names by client identifier.
-    names: BTreeMap<ClientMatch, String>,
-    /// The addresses of the devices, by name.
-    devices: BTreeMap<String, Ipv4Addr>,
-    /// The section `[hosts]`.
-    outside: hosts::Hosts,
+    pub(crate) list: Arc<MachineList>,
     /// All files, for templates and contents.
     pub(crate) files: Arc<ConfigurationFiles>,
     /// The names of the secret files.
@@ -160,16 +152,18 @@ pub struct Configuration {
 }
 
 /// A machine of the configuration.
-#[derive(Debug, Clone, Default)]
+#[derive(Debug, Clone, Default, Serialize, Deserialize)]
 pub(crate) struct Machine {
     kernel_args: String,
     image: Option<String>,
     /// The groups that it belongs to, lowest precedence first.
     groups: Vec<String>,
+    /// The same number for all machines with this image and these groups.
+    class: usize,
     /// The addresses of the interfaces that boot, each once.
     pub(crate) addresses: Vec<Ipv4Addr>,
-    /// System settings from its own sections, lowest precedence first.
-    systems: Vec<Arc<SystemLayer>>,
+    /// The indexes of its own sections with system settings, lowest precedence first.
+    sections: Vec<usize>,
     bmc: Option<Box<bmc::Bmc>>,
 }
 
@@ -210,7 +204,6 @@ impl Configuration {
             ports: Ports::of(settings),
             names_http_port: false,
             names_own_pool: false,
-            reservations: reservations::Reservations::default(),
             loaders: LoaderTable::default(),
             times: times(settings),
             kernel_args: String::new(),
@@ -221,12 +214,7 @@ impl Configuration {
             groups: BTreeMap::new(),
             group_sections: BTreeSet::new(),
             unlisted_groups: Vec::new(),
-            sections: Vec::new(),
-            machines: BTreeMap::new(),
-            members: BTreeMap::new(),
-            names: BTreeMap::new(),
-            devices: BTreeMap::new(),
-            outside: hosts::Hosts::new(),
+            list: Arc::default(),
             files: Arc::default(),
             secrets: Arc::default(),
             has_secrets: false,
@@ -246,15 +234,50 @@ impl Configuration {
     /// # Errors
     /// [`Problems`], each with its location.
     pub fn read(files: &ConfigurationFiles, settings: &Settings) -> anyhow::Result<Self> {
+        Self::read_with(files, settings, None)
+    }
+
+    /// Does what [`Self::read`] does. If the `known` list of machines is that of `files`, the result shares it.
+    ///
+    /// # Errors
+    /// [`Problems`], each with its location.
+    pub fn read_with(
+        files: &ConfigurationFiles,
+        settings: &Settings,
+        known: Option<&Arc<MachineList>>,
+    ) -> anyhow::Result<Self> {
         let list_secret = admission::secret(files);
         let files = stored::as_written(files);
         let texts = Texts::of(&files).map_err(|problem| Problems(vec![problem]))?;
+        if let Some(configuration) = known.and_then(|known| Self::around(known, &files, &texts, settings)) {
+            return Ok(Self { list_secret, ..configuration });
+        }
         let (configuration, problems) = Self::valid_part(&files, &texts, Written::read(&texts), settings)?;
         if problems.is_empty() {
             Ok(Self { list_secret, ..configuration })
         } else {
             Err(Problems(problems).into())
         }
+    }
+
+    /// Reads all but the texts of the `known` list; `None` if that is not the list of `files`, or they have a problem.
+    fn around(
+        known: &Arc<MachineList>,
+        files: &ConfigurationFiles,
+        texts: &Texts<'_>,
+        settings: &Settings,
+    ) -> Option<Self> {
+        let others = texts.without(&known.source)?;
+        let (written, mistakes) = Written::read(&others);
+        let checker = check::Checker::new(files, &others);
+        let checked = checker.check_around(written, known, Self::none(settings).ok()?);
+        Some(checked.filter(|_| mistakes.is_empty())?.with_files(files))
+    }
+
+    fn with_files(self, files: &ConfigurationFiles) -> Self {
+        let secrets = Arc::new(self.named_secrets());
+        let has_secrets = !self.secrets().is_empty();
+        Self { files: Arc::new(without_texts(files)), secrets, has_secrets, ..self }
     }
 
     /// Returns what [`Self::read`] gives for `files` that have the same texts and names, without parsing them again.
@@ -273,9 +296,7 @@ impl Configuration {
     ) -> anyhow::Result<(Self, Vec<Problem>)> {
         let (checked, problems) =
             check::Checker::new(files, texts).check(written, mistakes, Self::none(settings)?);
-        let secrets = Arc::new(checked.named_secrets());
-        let has_secrets = !checked.secrets().is_empty();
-        Ok((Self { files: Arc::new(without_texts(files)), secrets, has_secrets, ..checked }, problems))
+        Ok((checked.with_files(files), problems))
     }
 
     /// Returns the valid part of `files` for a caller that lacks the fabric's settings. Its subnets may be wrong.
@@ -293,7 +314,10 @@ impl Configuration {
 
     /// Returns the same, each with the name of its section, which is empty for `[all]`.
     pub(crate) fn named_layers(&self) -> impl Iterator<Item = (&str, &SystemLayer)> {
-        let named = self.groups.iter().chain(self.sections.iter().map(|(name, layer)| (name, layer)));
+        let named = self
+            .groups
+            .iter()
+            .chain(self.list.sections.iter().map(|section| (&section.name, &section.layer)));
         let named = named.map(|(name, layer)| (name, &**layer)).chain(&self.systems);
         self.system.iter().map(|all| ("", &**all)).chain(named.map(|(name, layer)| (name.as_str(), layer)))
     }
@@ -306,8 +330,9 @@ impl Configuration {
     /// Returns the system settings of the groups of a machine, and then its own.
     fn layers_above_distribution(&self, machine: Option<&str>) -> impl Iterator<Item = &Arc<SystemLayer>> {
         let groups = self.groups_of(machine).iter().filter_map(|group| self.groups.get(group));
-        let listed = machine.and_then(|name| self.machines.get(name));
-        groups.chain(listed.into_iter().flat_map(|machine| &machine.systems))
+        let listed = machine.and_then(|name| self.list.machines.get(name));
+        let own = listed.into_iter().flat_map(|machine| &machine.sections);
+        groups.chain(own.filter_map(|index| Some(&self.list.sections.get(*index)?.layer)))
     }
 
     /// Returns a copy in which an unlisted host has the settings of `groups`, although templates list it in none of them.
@@ -329,7 +354,7 @@ impl Configuration {
 
     /// Returns the IPv4 address that `[hosts]` or a `[device]` gives a host.
     pub fn outside_address(&self, name: &str) -> Option<Ipv4Addr> {
-        let mut named = self.outside.iter().filter(|(_, names)| names.iter().any(|own| own == name));
+        let mut named = self.list.outside.iter().filter(|(_, names)| names.iter().any(|own| own == name));
         self.device(name).or_else(|| named.find_map(|(address, _)| self.number_of(*address)))
     }
 
@@ -399,8 +424,8 @@ impl Configuration {
     pub fn dhcp(&self, server: Ipv4Addr, own: ClientKey) -> Config {
         let mut config = Config::new(server, own, self.link.clone());
         config.subnets.extend(self.relayed.iter().cloned());
-        config.reservations = self.reservations.iter().cloned().collect();
-        config.taken = self.taken_addresses();
+        config.reservations = self.list.reservations.iter().cloned().collect();
+        config.taken = self.taken_addresses().clone();
         config.loaders = self.loaders.clone();
         config.times = self.times;
         config.answer_unknown = self.allows_strangers();
@@ -410,7 +435,7 @@ impl Configuration {
 
     /// Returns the machines whose group or node sections name a loader for this class, each with that loader.
     pub fn own_loaders(&self, class: ClientClass) -> impl Iterator<Item = (&str, &Loader)> {
-        let of_machines = self.reservations.iter().filter(|it| !it.overrides.is_device);
+        let of_machines = self.list.reservations.iter().filter(|it| !it.overrides.is_device);
         of_machines.filter_map(move |it| it.name.as_deref().zip(it.overrides.loaders.get(class)))
     }
 
@@ -427,27 +452,27 @@ impl Configuration {
     /// Returns those of them that it names for all machines, or for a machine that `is_meant`.
     pub fn loader_files_of(&self, is_meant: &dyn Fn(Option<&str>) -> bool) -> BTreeSet<&str> {
         let usual = LoaderTable::default();
-        let meant = self.reservations.iter().filter(|reservation| is_meant(reservation.name.as_deref()));
+        let meant = self.list.reservations.iter().filter(|reservation| is_meant(reservation.name.as_deref()));
         let tables = meant.map(|reservation| &reservation.overrides.loaders).chain([&self.loaders]);
         tables.flat_map(LoaderTable::files).filter(|file| usual.files().all(|it| it != *file)).collect()
     }
 
     /// Returns all configured hardware addresses, each with the name of its node.
     pub fn by_hardware(&self) -> impl Iterator<Item = (ClientKey, &str)> {
-        self.names.iter().filter_map(|(client, name)| match client {
-            ClientMatch::Hardware(key) => Some((*key, name.as_str())),
+        self.list.reservations.machines().filter_map(|(client, name)| match client {
+            ClientMatch::Hardware(key) => Some((*key, name)),
             ClientMatch::Id(_) | ClientMatch::Machine(_) => None,
         })
     }
 
     /// Returns the DHCP reservations of all machines and devices.
     pub(crate) fn reservations(&self) -> impl Iterator<Item = &pxe::dhcp::config::Reservation> {
-        self.reservations.iter()
+        self.list.reservations.iter()
     }
 
     /// Returns the address that the interface with this hardware address always gets.
     pub fn reserved(&self, client: ClientKey) -> Option<Ipv4Addr> {
-        self.reservations.of_client(&ClientMatch::Hardware(client))?.address
+        self.list.reservations.of_client(&ClientMatch::Hardware(client))?.address
     }
 
     /// Returns the fabric's own subnet.
@@ -481,12 +506,12 @@ impl Configuration {
 
     /// Returns a DHCP option that the machine `name` or one of its groups sets.
     fn own_option(&self, name: Option<&str>, code: OptionCode) -> Option<&Vec<u8>> {
-        self.reservations.named(name?).find_map(|known| known.overrides.options.get(&code.into()))
+        self.list.reservations.named(name?).find_map(|known| known.overrides.options.get(&code.into()))
     }
 
     /// Returns the machines and devices, each with the DHCP options that it or one of its groups sets.
     pub(crate) fn own_options(&self) -> impl Iterator<Item = (&str, &BTreeMap<u8, Vec<u8>>)> {
-        self.reservations.iter().filter_map(|it| Some((it.name.as_deref()?, &it.overrides.options)))
+        self.list.reservations.iter().filter_map(|it| Some((it.name.as_deref()?, &it.overrides.options)))
     }
 
     /// Returns the configured subnet that contains `address`.
@@ -513,12 +538,12 @@ impl Configuration {
 
     /// Whether nodes may have kernel arguments of their own.
     pub fn distinguishes_machines(&self) -> bool {
-        !self.machines.is_empty()
+        self.len() > 0
     }
 
     /// Returns the name of the node that has this hardware address or UUID.
     pub fn name_of(&self, mac: Option<ClientKey>, uuid: Option<MachineId>) -> Option<&str> {
-        let by = |client: ClientMatch| self.names.get(&client).map(String::as_str);
+        let by = |client: ClientMatch| self.list.reservations.machine_of(&client);
         mac.and_then(|mac| by(ClientMatch::Hardware(mac)))
             .or_else(|| uuid.and_then(|uuid| by(ClientMatch::Machine(uuid))))
             .or_else(|| uuid.and_then(|uuid| by(ClientMatch::Machine(uuid.swapped()))))
@@ -527,14 +552,14 @@ impl Configuration {
     /// Returns the kernel arguments of a node, or of unlisted machines.
     /// The release's own arguments are not included.
     pub fn kernel_args(&self, name: Option<&str>) -> &str {
-        let machine = name.and_then(|name| self.machines.get(name));
+        let machine = name.and_then(|name| self.list.machines.get(name));
         machine.map_or(&self.kernel_args, |machine| &machine.kernel_args)
     }
 
     /// Returns the image of a node, or of unlisted machines: `NAME` or `NAME@VERSION`. `None` means the
     /// fabric's default image.
     pub fn image_of(&self, name: Option<&str>) -> Option<&str> {
-        let own = name.and_then(|name| self.machines.get(name)?.image.as_ref());
+        let own = name.and_then(|name| self.list.machines.get(name)?.image.as_ref());
         own.or(self.image.as_ref()).map(String::as_str)
     }
 
@@ -545,7 +570,7 @@ impl Configuration {
 
     /// Returns the names of all listed nodes.
     pub fn names(&self) -> impl Iterator<Item = &str> {
-        self.machines.keys().map(String::as_str)
+        self.list.machines.keys().map(String::as_str)
     }
 
     /// Returns the names of all listed nodes in natural order: `n2` before `n10`.
@@ -555,13 +580,13 @@ impl Configuration {
 
     /// Returns the machines of a group in natural order.
     pub fn members(&self, group: &str) -> Vec<&str> {
-        names::sorted(self.members.get(group).into_iter().flatten().map(String::as_str))
+        names::sorted(self.list.members.get(group).into_iter().flatten().map(String::as_str))
     }
 
     /// Returns the number of listed nodes.
     #[expect(clippy::len_without_is_empty, reason = "a configuration without listed nodes is not empty")]
     pub fn len(&self) -> usize {
-        self.machines.len()
+        self.list.machines.keys().len()
     }
 }
 

@@ -52,7 +52,11 @@ const ACCEPT_PAUSE: Duration = Duration::from_millis(200);
 #[serde(tag = "request", rename_all = "kebab-case")]
 pub enum Request {
     /// The node's state.
-    Status,
+    Status {
+        /// Whether to leave out the machines, which take long in a large site.
+        #[serde(default)]
+        without_machines: bool,
+    },
     /// The whole fabric. The answer is a text or a [`fleet::Refusal`].
     Fleet {
         /// What the client wants to know about the fabric.
@@ -129,6 +133,11 @@ pub enum Request {
         #[serde(default)]
         edition: u32,
     },
+}
+
+impl Request {
+    /// Asks for the whole status.
+    pub const STATUS: Self = Self::Status { without_machines: false };
 }
 
 /// A node's fabric and store.
@@ -345,7 +354,7 @@ mod tests {
         let before = bind(&path).unwrap();
         let left = before.as_fd().try_clone_to_owned().unwrap();
         drop(before);
-        let asking = tokio::spawn(async move { ask_line(&path, &Request::Status, None).await });
+        let asking = tokio::spawn(async move { ask_line(&path, &Request::STATUS, None).await });
         let mut pending = next_request(&adopt(left).unwrap()).await.unwrap();
         answer(&mut pending.stream, &"answered").await.unwrap();
         assert_eq!(asking.await.unwrap().unwrap(), "\"answered\"\n");
@@ -361,8 +370,8 @@ mod tests {
             Some(error) => Poll::Ready(Err(error.into())),
             None => listener.poll_accept(context),
         });
-        let _client = ask(&path, &Request::Status).await.unwrap();
-        assert_eq!(read_request(accepted.await).await.unwrap().request, Request::Status);
+        let _client = ask(&path, &Request::STATUS).await.unwrap();
+        assert_eq!(read_request(accepted.await).await.unwrap().request, Request::STATUS);
     }
 
     #[tokio::test]
@@ -379,7 +388,7 @@ mod tests {
         drop(UnixListener::bind(&abandoned).unwrap());
         assert!(bind(&abandoned).is_ok(), "a socket that no process serves is replaced");
         let _ = std::fs::remove_file(&path);
-        let error = ask_line(&path, &Request::Status, None).await.unwrap_err().to_string();
+        let error = ask_line(&path, &Request::STATUS, None).await.unwrap_err().to_string();
         assert!(error.contains("bootfabric up"), "{error}");
     }
 

@@ -27,7 +27,7 @@ impl DefectFinder {
     /// Returns a finder for the releases in `store`.
     #[must_use]
     pub fn new(store: Store, trust_root: TrustRoot) -> Self {
-        let fabric = Fabric { store, trust_root, heads: Heads::new(trust_root) };
+        let fabric = Fabric::new(store, trust_root, Heads::new(trust_root));
         Self { fabric, roots: Mutex::default(), programs: Mutex::default() }
     }
 

@@ -14,12 +14,14 @@
 //! | `secret-command.json` | the last `--secret-command`; in no backup and no copy |
 //! | `bmc/` | passwords and pinned keys of BMCs; in no backup and no copy |
 //! | `proposers/` | the refused proposals of each proposer; in no backup and no copy |
+//! | `cache/` | the verified heads and the list of machines of a large fabric; in no backup and no copy |
 //! | `recipe-cache/` | the installed systems of recipes; in no backup and no copy |
 //!
 //! Booted machines have no such directory. `restore` recreates it from a `backup`, or by a `download` from them.
 
 pub mod address;
 pub mod backup;
+pub mod cache;
 mod copies;
 pub mod description;
 pub mod gaps;

@@ -15,12 +15,15 @@ use std::path::PathBuf;
 
 use anyhow::{Context, ensure};
 use config::assignment::Assignment;
-use config::configuration::Configuration;
+use config::configuration::{Configuration, MachineList};
 use config::release::find_release;
 use fabric::heads::{Heads, may_lose, merge_batch};
 use fabric::id::{BlobId, ObjectId};
 use fabric::store::{Store, StoreOptions};
-use fabric::trust::{ChangeId, DatedHead, Head, Release, Settings, SignedRelease, SignedSettings, TrustRoot};
+use fabric::trust::{
+    ChangeId, ConfigurationFiles, DatedHead, Head, Release, Settings, SignedRelease, SignedSettings,
+    TrustRoot,
+};
 use model::settings::SETTINGS_HEAD;
 use model::{builds, foreign, settings};
 use parking_lot::Mutex;
@@ -37,6 +40,8 @@ pub use store_heads::{
     drop_release, follow_heads, protect_release, protected_releases, remove_releases, save, save_heads,
 };
 
+use crate::home::cache::Cache;
+
 /// With less free space, in bytes, a removal may be unable to write its heads: thousands of versions take a megabyte.
 const ROOM_FOR_HEADS: u64 = 4 << 20;
 
@@ -49,16 +54,24 @@ pub struct Fabric {
     pub trust_root: TrustRoot,
     /// The heads that its operators signed.
     pub heads: Heads,
+    /// Where commands keep their work for the next one.
+    pub cache: Option<Cache>,
 }
 
 impl Fabric {
+    /// Returns the state that has these `heads`.
+    #[must_use]
+    pub fn new(store: Store, trust_root: TrustRoot, heads: Heads) -> Self {
+        Self { store, trust_root, heads, cache: None }
+    }
+
     /// Reads the heads in `store`.
     ///
     /// # Errors
     /// If the store cannot be read.
     pub fn of(store: Store, trust_root: TrustRoot) -> anyhow::Result<Self> {
         let heads = Heads::of(trust_root, &store.signed_heads()?);
-        Ok(Self { store, trust_root, heads })
+        Ok(Self::new(store, trust_root, heads))
     }
 
     /// Returns the fabric's settings.
@@ -108,7 +121,7 @@ impl Fabric {
     /// # Errors
     /// If the store does not have it, or this program does not understand it.
     pub fn configuration(&self, settings: &Settings) -> anyhow::Result<Arc<Configuration>> {
-        // The steps of one command open the fabric again and again, and 10,000 machines take half a second to parse.
+        // The steps of one command open the fabric again and again.
         static LAST: Mutex<Option<(Settings, Arc<Configuration>)>> = Mutex::new(None);
         let files = settings::configuration_files(&self.store, settings)?;
         // The settings name the files by their hash. These fields do not affect the result.
@@ -117,8 +130,27 @@ impl Fabric {
         if let Some((_, configuration)) = last.as_ref().filter(|(known, _)| *known == key) {
             return Ok(Arc::clone(configuration));
         }
-        let configuration = Arc::new(Configuration::read(&files, settings)?);
+        let configuration = Arc::new(self.read(&files, settings)?);
         *last = Some((key, Arc::clone(&configuration)));
+        Ok(configuration)
+    }
+
+    /// Does what [`Configuration::read`] does, without reading a list of machines that this or an earlier command has read.
+    ///
+    /// # Errors
+    /// If the configuration is not valid.
+    pub fn read(&self, files: &ConfigurationFiles, settings: &Settings) -> anyhow::Result<Configuration> {
+        static LAST: Mutex<Option<Arc<MachineList>>> = Mutex::new(None);
+        let mut last = LAST.lock();
+        let known = last.clone().or_else(|| self.cache.as_ref()?.machine_list().map(Arc::new));
+        let configuration = Configuration::read_with(files, settings, known.as_ref())?;
+        let list = configuration.machine_list();
+        if let Some(cache) =
+            self.cache.as_ref().filter(|_| known.is_none_or(|known| !Arc::ptr_eq(&known, list)))
+        {
+            cache.keep_machine_list(&configuration);
+        }
+        *last = Some(Arc::clone(list));
         Ok(configuration)
     }
 
@@ -251,7 +283,16 @@ impl Published {
 /// # Errors
 /// If another operator published a conflicting head first, something is missing, or the store cannot be written.
 pub fn publish(store: &Store, trust_root: TrustRoot, publication: &Publication) -> anyhow::Result<Published> {
-    let mut heads = Heads::of(trust_root, &store.signed_heads()?);
+    publish_after(store, &Fabric::new(store.clone(), trust_root, Heads::default()), publication)
+}
+
+/// Does what [`publish`] does, without verifying the heads that the fabric had `before`.
+///
+/// # Errors
+/// The same as for [`publish`].
+pub fn publish_after(store: &Store, before: &Fabric, publication: &Publication) -> anyhow::Result<Published> {
+    let trust_root = before.trust_root;
+    let mut heads = before.heads.read_again(trust_root, &store.signed_heads()?);
     let mut published = make_room(store, trust_root, &heads, publication, &[])?;
     let progress = published.progress();
     let explain = |error| progress.explain(error);
@@ -279,7 +320,7 @@ pub fn make_room(
     }
     let mut next = heads.clone();
     publication.merge_into(&mut next)?;
-    let fabric = Fabric { store: store.clone(), trust_root, heads: next };
+    let fabric = Fabric::new(store.clone(), trust_root, next);
     clean(&fabric, builds::releases(heads).collect(), in_use)
 }
 

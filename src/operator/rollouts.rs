@@ -76,9 +76,7 @@ impl Choices<'_> {
         {
             (Some(next), ..) => next,
             (None, Some(before), _) => before.configuration.clone(),
-            (None, None, Some(object)) => {
-                Arc::new(Configuration::read(&decode_configuration(object)?, &settings)?)
-            }
+            (None, None, Some(object)) => Arc::new(fabric.read(&decode_configuration(object)?, &settings)?),
             (None, None, None) => fabric.configuration(&settings)?,
         };
         let object = |id| new_object(id).cloned().map(Bytes::from).or_else(|| fabric.store.object(&id));

@@ -275,7 +275,7 @@ impl Machine {
 
     /// Waits until its status is as `wanted`.
     pub fn wait(&self, what: &str, wanted: impl Fn(&Value) -> bool) -> anyhow::Result<Value> {
-        let status = || ask_node::<Value>(&self.config.state, &Request::Status, Some(TIMEOUT));
+        let status = || ask_node::<Value>(&self.config.state, &Request::STATUS, Some(TIMEOUT));
         eventually(what, 2 * TIMEOUT, || status().ok().filter(&wanted)).with_context(|| {
             format!("{:?}; {}", status().map(|it| it["peers"].to_string()), self.process.describe())
         })

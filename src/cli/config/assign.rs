@@ -57,7 +57,7 @@ pub(super) fn run(args: &Args) -> anyhow::Result<()> {
     ensure!(!waiting.names.is_empty(), "all these machines have a MAC address already");
     let mut asked = String::new();
     wait::until(&args.target.node, |watch| {
-        let status: Status = ask_node(&args.target.node.state, &Request::Status, None)?;
+        let status: Status = ask_node(&args.target.node.state, &Request::STATUS, None)?;
         // A machine that has booted before the first request is not meant.
         if !asked.is_empty() {
             for (name, mac) in waiting.take(status.machines, watch.waited().as_secs()) {

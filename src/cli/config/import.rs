@@ -4,7 +4,7 @@ use std::path::{Path, PathBuf};
 
 use anyhow::{Context, bail, ensure};
 use config::configuration::folder::Folder;
-use config::configuration::{Configuration, Problem, Problems, Subnet, one_text, stored};
+use config::configuration::{Problem, Problems, Subnet, one_text, stored};
 use config::import::files::Disk;
 use config::import::subnets::Subnets;
 use config::import::{format, list};
@@ -113,8 +113,7 @@ pub(super) fn run(args: &Args) -> anyhow::Result<()> {
 
 /// Returns the subnets behind relays that the active configuration has; none if this computer cannot read it.
 fn routed_subnets(fabric: &Fabric, settings: &Settings) -> Vec<Subnet> {
-    let files = configuration_files(&fabric.store, settings);
-    let Ok(active) = files.and_then(|files| Configuration::read(&files, settings)) else { return Vec::new() };
+    let Ok(active) = fabric.configuration(settings) else { return Vec::new() };
     active.subnets().filter(|subnet| subnet.network != active.link().network).cloned().collect()
 }
 

@@ -69,7 +69,7 @@ pub(in crate::cli) fn signed(
     settings: &Settings,
 ) -> anyhow::Result<LoadedConfig> {
     let files = signed_files(target, fabric, settings)?;
-    let configuration = Configuration::read(&files, settings);
+    let configuration = fabric.read(&files, settings);
     let configuration = configuration.context("this program is too old for the configuration: update it")?;
     Ok(LoadedConfig { files, configuration: configuration.into() })
 }

@@ -3,7 +3,6 @@
 use std::collections::BTreeMap;
 use std::fs;
 
-use config::configuration::Configuration;
 use fabric::id::{Hash, ObjectId};
 use fabric::trust::Release;
 use image::Part;
@@ -175,10 +174,7 @@ fn network_warnings(fabric: &Fabric, release: &Release) -> anyhow::Result<Vec<St
     let Some(root) = fabric.store.blob(&release.root.blob).filter(|blob| blob.is_complete()) else {
         return Ok(Vec::new());
     };
-    let is_open = || {
-        let files = model::settings::configuration_files(&fabric.store, &settings);
-        files.and_then(|files| Configuration::read(&files, &settings)).is_ok_and(|it| it.opens_ports())
-    };
+    let is_open = || fabric.configuration(&settings).is_ok_and(|configuration| configuration.opens_ports());
     let found = trial::network_warnings(&root.path(), Ports::of(&settings))?;
     Ok(found.firewall.filter(|_| !is_open()).into_iter().chain(found.ignored_cards).collect())
 }

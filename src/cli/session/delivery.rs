@@ -58,7 +58,7 @@ impl Target for Session {
             error => error.into(),
         })?;
         #[expect(clippy::disallowed_methods, reason = "the change is approved")]
-        let published = publish::publish(&store, fabric.trust_root, &change.into_publication())?;
+        let published = publish::publish_after(&store, fabric, &change.into_publication())?;
         self.set_delivery(Delivery::without_node(may_have_machines(fabric)));
         Ok(published)
     }

@@ -105,7 +105,7 @@ impl Lookups for Computer<'_> {
     }
 
     fn read(&self, files: &ConfigurationFiles, settings: &Settings) -> anyhow::Result<Arc<Configuration>> {
-        Configuration::read(files, settings).map(Arc::new)
+        self.fabric.read(files, settings).map(Arc::new)
     }
 
     fn review(&self, folder: Folder, settings: &Settings, checks: Checks) -> anyhow::Result<Reviewed> {
@@ -124,7 +124,7 @@ impl Lookups for Computer<'_> {
         let target = &self.session.target;
         let answer = target
             .refuse_other_node(self.fabric)
-            .and_then(|()| ask_node::<Status>(&target.node.state, &Request::Status, None));
+            .and_then(|()| ask_node::<Status>(&target.node.state, &Request::STATUS, None));
         answer.err().unwrap_or_else(|| {
             Refused::NoNode("the node on this computer has another store: leave out --store".to_owned())
                 .into()

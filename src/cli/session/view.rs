@@ -105,7 +105,8 @@ impl Session {
         if self.target.node_store(&fabric.trust_root)?.is_none() {
             return Ok(None);
         }
-        let json: Value = ask_node(&self.target.node.state, &Request::Status, None)?;
+        let json: Value =
+            ask_node(&self.target.node.state, &Request::Status { without_machines: true }, None)?;
         Ok(Some((Status::deserialize(&json)?, Nodes::deserialize(&json)?)))
     }
 

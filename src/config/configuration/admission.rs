@@ -39,8 +39,8 @@ impl Configuration {
 
     /// Returns all configured UUIDs, each with the name of its machine.
     pub(crate) fn by_uuid(&self) -> impl Iterator<Item = (MachineId, &str)> {
-        self.names.iter().filter_map(|(client, name)| match client {
-            ClientMatch::Machine(uuid) => Some((*uuid, name.as_str())),
+        self.list.reservations.machines().filter_map(|(client, name)| match client {
+            ClientMatch::Machine(uuid) => Some((*uuid, name)),
             ClientMatch::Hardware(_) | ClientMatch::Id(_) => None,
         })
     }

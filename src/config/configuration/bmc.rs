@@ -56,7 +56,7 @@ impl Protocol {
 }
 
 /// The BMC of one machine.
-#[derive(Debug, Clone, PartialEq, Eq)]
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Bmc {
     /// The IP address at which it is reached, or a host name in lowercase.
     pub address: String,
@@ -354,19 +354,19 @@ impl Bmcs {
 
 /// Replaces the numbers of BMCs by their IPv6 addresses, if the `configuration` has no IPv4.
 pub(super) fn use_main_addresses(configuration: &mut Configuration) {
-    let mut machines = std::mem::take(&mut configuration.machines);
+    let mut machines = std::mem::take(&mut configuration.list_mut().machines);
     for bmc in machines.values_mut().filter_map(|machine| machine.bmc.as_deref_mut()) {
         if let Ok(number) = bmc.address.parse::<Ipv4Addr>() {
             bmc.address = configuration.main_address(number).to_string();
         }
     }
-    configuration.machines = machines;
+    configuration.list_mut().machines = machines;
 }
 
 impl Configuration {
     /// Returns the BMC of the machine `name`, if it has one.
     pub fn bmc(&self, name: &str) -> Option<&Bmc> {
-        self.machines.get(name)?.bmc.as_deref()
+        self.list.machines.get(name)?.bmc.as_deref()
     }
 }
 

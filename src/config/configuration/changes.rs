@@ -143,6 +143,8 @@ struct Pair<'a> {
     changed_files: BTreeSet<String>,
     /// Whether all machines have the same address families and ports.
     has_same_basis: bool,
+    /// Whether all machines have the same hardware, addresses, groups and boot settings too.
+    has_same_list: bool,
     /// The time servers, if they get other networks as their clients.
     time_servers: BTreeSet<&'a str>,
     systems: BTreeMap<[Layers; 2], System>,
@@ -161,16 +163,20 @@ impl<'a> Pair<'a> {
             time_servers: time_servers.into_iter().flatten().collect(),
             changed_files: changed_files(old, new),
             has_same_basis: basis(old) == basis(new),
+            has_same_list: basis(old) == basis(new) && old.has_same_list(new),
             systems: BTreeMap::new(),
         }
     }
 
     fn reservations_of(&self, machine: Name<'_>) -> [Vec<&'a Reservation>; 2] {
-        [self.old, self.new].map(|side| side.reservations.named(machine.unwrap_or_default()).collect())
+        [self.old, self.new].map(|side| side.list.reservations.named(machine.unwrap_or_default()).collect())
     }
 
     /// Whether DHCP answers `machine` the same. Without a fixed address it is taken to be in the fabric's own subnet.
     fn has_same_answers(&self, machine: Name<'_>) -> bool {
+        if self.has_same_list {
+            return true;
+        }
         let [before, after] = [self.old, self.new].map(|side| {
             let fixed = side.addresses_of(machine.unwrap_or_default()).first();
             let subnet = fixed.and_then(|address| side.subnet_of(*address)).unwrap_or(&side.link);
@@ -184,8 +190,11 @@ impl<'a> Pair<'a> {
     /// Compares what `machine` gets before its distribution is known.
     fn of_boot(&self, machine: Name<'_>, has_same_answers: bool) -> Option<Cause> {
         let Self { old, new, .. } = *self;
+        if self.has_same_list {
+            return (user_data(old, machine) != user_data(new, machine)).then_some(Cause::UserData);
+        }
         let name = machine.unwrap_or_default();
-        let [before, after] = [old, new].map(|side| side.machines.get(name));
+        let [before, after] = [old, new].map(|side| side.list.machines.get(name));
         if machine.is_some() && after.is_none() {
             return Some(Cause::Listing);
         }

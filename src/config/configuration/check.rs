@@ -1,6 +1,7 @@
 //! Validates and interprets a configuration. Reports all errors at once.
 
 use std::collections::{BTreeMap, BTreeSet, HashSet};
+use std::mem::take;
 use std::ops::Range;
 use std::sync::Arc;
 use std::time::Duration;
@@ -17,7 +18,9 @@ use super::layer::{Entry, File, Layered, SystemLayer};
 use super::nodes::Nodes;
 use super::text::{Mistake, Texts};
 use super::words::{FilePath, domain, group_name, kernel_args, network, rack, range};
-use super::{Configuration, Problem, bmc, devices, families, hints, hosts, options, rules};
+use super::{
+    Configuration, MachineList, Problem, bmc, devices, families, hints, hosts, members, options, rules,
+};
 
 const MISSING_FILE: &str =
     "put it, or a link to it, into the directory of the configuration, and write its relative path";
@@ -107,21 +110,30 @@ impl<'a> Checker<'a> {
     /// Applies the configuration to the defaults in `base`. Leaves out invalid fields and returns their problems.
     pub(super) fn check(
         mut self,
-        written: Written,
+        mut written: Written,
         mistakes: Vec<Mistake>,
-        base: Configuration,
+        mut base: Configuration,
     ) -> (Configuration, Vec<Problem>) {
         for mistake in mistakes {
             let why = hints::explain(self.texts, &mistake);
             self.problem(mistake.at, mistake.field, why);
         }
-        let mut malformed = std::mem::take(&mut self.problems);
+        let mut malformed = take(&mut self.problems);
         // The parser goes on after a syntax error, so the value may be refused once more, with its field.
         let with_field = malformed.iter().filter(|problem| !problem.field.is_empty());
         let with_field: BTreeSet<Problem> =
             with_field.map(|it| Problem { field: String::new(), ..it.clone() }).collect();
         malformed.retain(|problem| !with_field.contains(problem));
-        let checked = self.configuration(written, base);
+        let source = take(&mut written.fingerprint).finish(&base);
+        let (all, groups) = self.common(&mut written, &mut base);
+        let mut devices =
+            Nodes::new(&mut self, &groups, &all).read(written.nodes, written.listings, &mut base);
+        devices.extend(devices::read(&mut self, written.devices));
+        devices::add(&mut self, devices, &mut base);
+        base.list_mut().outside = hosts::check(&mut self, written.hosts, &base);
+        bmc::use_main_addresses(&mut base);
+        base.list_mut().source = source;
+        let checked = base;
         // A field that seems to be missing may be a malformed one.
         let paths = malformed.iter().flat_map(|Problem { field, .. }| {
             field.match_indices('.').filter_map(|(at, _)| field.get(..at)).chain([field.as_str()])
@@ -140,6 +152,28 @@ impl<'a> Checker<'a> {
         (checked, self.problems)
     }
 
+    /// Does what [`Self::check`] does, with the `known` list in the place of the texts that have only that.
+    ///
+    /// Returns `None` if the list depends on something that has changed, or if there is a problem.
+    pub(super) fn check_around(
+        mut self,
+        mut written: Written,
+        known: &Arc<MachineList>,
+        mut base: Configuration,
+    ) -> Option<Configuration> {
+        let has_same_source = known.source.has_rest(&take(&mut written.fingerprint).finish(&base));
+        self.common(&mut written, &mut base);
+        let agree =
+            |[first, second]: &[String; 2]| members::disagreement(&written.listings, first, second).is_none();
+        let layers =
+            known.sections.iter().filter(|section| section.fields.is_some()).map(|section| &section.layer);
+        let mut named = layers.flat_map(|layer| layer.templates().chain(layer.copied_files()));
+        let is_valid = self.problems.is_empty()
+            && known.overlapping.iter().all(agree)
+            && named.all(|name| self.files.contains_key(name));
+        (has_same_source && is_valid).then(|| Configuration { list: Arc::clone(known), ..base })
+    }
+
     pub(super) fn problem(&mut self, at: Range<usize>, field: String, why: String) {
         self.problems.push(Problem::new(self.texts, &at, field, why));
     }
@@ -149,20 +183,25 @@ impl<'a> Checker<'a> {
         result.map_err(|why| self.problem(at, field.to_owned(), why)).ok()
     }
 
-    fn configuration(&mut self, written: Written, mut base: Configuration) -> Configuration {
+    /// Applies all but the list of machines to `base`. Returns the layer of `[all]`, and those of the groups.
+    fn common(
+        &mut self,
+        written: &mut Written,
+        base: &mut Configuration,
+    ) -> (Layer, BTreeMap<String, Layer>) {
         base.strangers = written.strangers.map(|written| written.0);
-        base.admit = written.admit.map(Spanned::into_inner);
-        if let Some(port) = written.http_port
+        base.admit = written.admit.take().map(Spanned::into_inner);
+        if let Some(port) = written.http_port.take()
             && let Some(port) = self.take(port.span(), "http-port", base.ports.check_http(*port.get_ref()))
         {
             base.ports.http = port;
             base.names_http_port = true;
         }
-        let all = self.layer("all", written.all);
+        let all = self.layer("all", take(&mut written.all));
         base.times = all.times(base.times);
         base.loaders.extend(&all.dhcp.loaders);
-        self.subnets(written.subnets, &mut base);
-        families::check_ipv4(self, written.ipv4, &mut base);
+        self.subnets(take(&mut written.subnets), base);
+        families::check_ipv4(self, written.ipv4.take(), base);
         for subnet in std::iter::once(&mut base.link).chain(&mut base.relayed) {
             for (code, value) in &all.dhcp.options {
                 if !has_field(subnet, (*code).into()) {
@@ -173,7 +212,7 @@ impl<'a> Checker<'a> {
         base.kernel_args = all.kernel_line();
         base.image.clone_from(&all.image);
         base.system.clone_from(&all.system);
-        for (name, system) in written.systems {
+        for (name, system) in take(&mut written.systems) {
             if name.get_ref().contains(char::is_uppercase) {
                 let lower = field("os", &name.get_ref().to_lowercase());
                 let why = format!("distribution names must be lowercase: write [{lower}]");
@@ -191,7 +230,7 @@ impl<'a> Checker<'a> {
             self.system(&field("os", name.get_ref()), &system);
             base.systems.insert(name.into_inner(), system);
         }
-        let groups = written.groups.into_iter().map(|(name, written)| {
+        let groups = take(&mut written.groups).into_iter().map(|(name, written)| {
             let place = field("group", name.get_ref());
             self.take(name.span(), &place, group_name(name.get_ref()));
             let layer = self.layer(&place, written);
@@ -202,12 +241,7 @@ impl<'a> Checker<'a> {
         base.groups = systems.collect();
         base.group_images = groups.values().filter_map(|layer| layer.image.clone()).collect();
         base.group_sections = groups.keys().cloned().collect();
-        let mut devices = Nodes::new(self, &groups, &all).read(written.nodes, written.listings, &mut base);
-        devices.extend(devices::read(self, written.devices));
-        devices::add(self, devices, &mut base);
-        base.outside = hosts::check(self, written.hosts, &base);
-        bmc::use_main_addresses(&mut base);
-        base
+        (all, groups)
     }
 
     pub(super) fn layer(&mut self, place: &str, written: super::file::Layer) -> Layer {

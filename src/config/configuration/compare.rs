@@ -94,7 +94,7 @@ pub fn compare(old: Whole<'_>, new: Whole<'_>) -> Difference {
         })
         .collect();
 
-    let hosts = old.hosts("", None) != new.hosts("", None);
+    let hosts = !old.has_same_hosts(new);
     Difference { fields, files, hosts, ..of_machines(old, new) }
 }
 

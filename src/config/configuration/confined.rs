@@ -29,17 +29,17 @@ pub fn of_inventory(old: &Configuration, new: &Configuration) -> Option<String> 
         ("`ipv4`", old.has_ipv4 != new.has_ipv4),
         ("`http-port`", old.ports != new.ports || old.names_http_port != new.names_http_port),
         ("a subnet", !old.subnets().eq(new.subnets()) || old.names_own_pool != new.names_own_pool),
-        ("a device", old.devices != new.devices || !devices(old).eq(devices(new))),
+        ("a device", old.list.devices != new.list.devices || !devices(old).eq(devices(new))),
         (list.as_str(), old_names != new_names),
-        ("the hardware of a machine", old.names != new.names),
+        ("the hardware of a machine", !old.list.reservations.machines().eq(new.list.reservations.machines())),
     ];
     if let Some((what, _)) = differs.into_iter().find(|(_, differs)| *differs) {
         return Some(what.to_owned());
     }
     let sides = [old, new];
-    for ((name, old), new) in old.machines.iter().zip(new.machines.values()) {
+    for ((name, old), new) in old.list.machines.iter().zip(new.list.machines.values()) {
         let [before, after] =
-            sides.map(|side| side.reservations.named(name).map(|own| (&own.client, own.address)));
+            sides.map(|side| side.list.reservations.named(name).map(|own| (&own.client, own.address)));
         if old.groups != new.groups {
             return Some(format!("the groups of {name}"));
         }
@@ -53,11 +53,11 @@ pub fn of_inventory(old: &Configuration, new: &Configuration) -> Option<String> 
     if !old.has_same_rules(new) {
         return Some("`drain`, `drain-timeout`, `resume`, `health`, `soak` or `max-down`".to_owned());
     }
-    if old.hosts("", None) != new.hosts("", None) {
+    if !old.has_same_hosts(new) {
         return Some("/etc/hosts of all machines".to_owned());
     }
     // A machine that has such an address by DHCP would get another one.
-    let taken = &new.taken_addresses() ^ &old.taken_addresses();
+    let taken = new.taken_addresses() ^ old.taken_addresses();
     taken
         .into_iter()
         .find(|address| new.is_in_pool(*address))
@@ -65,7 +65,7 @@ pub fn of_inventory(old: &Configuration, new: &Configuration) -> Option<String> 
 }
 
 fn devices(configuration: &Configuration) -> impl Iterator<Item = &Reservation> {
-    configuration.reservations.iter().filter(|it| it.overrides.is_device)
+    configuration.list.reservations.iter().filter(|it| it.overrides.is_device)
 }
 
 /// Returns the secrets that are new or gone, or have another content, another kind or other readers.
@@ -135,7 +135,9 @@ fn sections(configuration: &Configuration) -> Vec<(Section<'_>, &SystemLayer)> {
     all.extend(configuration.system.as_deref().map(|layer| (Section { kind: "all", name: None }, layer)));
     all.extend(configuration.systems.iter().map(|(name, layer)| (named("os", name), layer)));
     all.extend(configuration.groups.iter().map(|(name, layer)| (named("group", name), Arc::as_ref(layer))));
-    all.extend(configuration.sections.iter().map(|(name, layer)| (named("node", name), Arc::as_ref(layer))));
+    all.extend(
+        configuration.list.sections.iter().map(|own| (named("node", &own.name), Arc::as_ref(&own.layer))),
+    );
     all
 }
 

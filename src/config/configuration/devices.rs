@@ -94,12 +94,12 @@ pub(super) fn add(checker: &mut Checker<'_>, devices: Vec<Device>, base: &mut Co
     }
     let mut names: HashMap<String, &str> = HashMap::new();
     let mut addresses = HashMap::new();
-    for (name, machine) in &base.machines {
+    for (name, machine) in base.list.machines.iter() {
         names.insert(name.to_ascii_lowercase(), "a machine");
         addresses.extend(machine.addresses.iter().map(|address| (*address, name.clone())));
     }
     let listed: HashSet<&String> = devices.iter().map(|device| &device.name.value).collect();
-    for (name, machine) in &base.machines {
+    for (name, machine) in base.list.machines.iter() {
         let is_static = !listed.contains(&format!("{name}-bmc"));
         if let Some(address) =
             machine.bmc.as_ref().and_then(|bmc| bmc.address.parse().ok()).filter(|_| is_static)
@@ -107,7 +107,9 @@ pub(super) fn add(checker: &mut Checker<'_>, devices: Vec<Device>, base: &mut Co
             addresses.entry(address).or_insert_with(|| format!("{name}-bmc"));
         }
     }
-    let mut clients = base.names.clone();
+    let machines = base.list.reservations.machines();
+    let mut clients = BTreeMap::new();
+    clients.extend(machines.map(|(client, name)| (client.clone(), name.to_owned())));
     for Device { name, client, address, dhcp } in devices {
         if name.value.contains('[') {
             name.refuse(checker, "only machines have ranges: write a section for each device".into());
@@ -126,8 +128,8 @@ pub(super) fn add(checker: &mut Checker<'_>, devices: Vec<Device>, base: &mut Co
         {
             address.refuse(checker, format!("{} {why}", address.value));
         }
-        base.devices.insert(name.value.clone(), address.value);
-        base.reservations.push(Reservation {
+        base.list_mut().devices.insert(name.value.clone(), address.value);
+        base.list_mut().reservations.push(Reservation {
             client: client.value,
             address: Some(address.value),
             name: Some(name.value),
@@ -139,19 +141,19 @@ pub(super) fn add(checker: &mut Checker<'_>, devices: Vec<Device>, base: &mut Co
 impl Configuration {
     /// Returns the address of the device `name`, if there is one.
     pub fn device(&self, name: &str) -> Option<Ipv4Addr> {
-        self.devices.get(name).copied()
+        self.list.devices.get(name).copied()
     }
 
     /// Returns name and address of each device.
     pub fn devices(&self) -> impl Iterator<Item = (&str, Ipv4Addr)> {
-        self.devices.iter().map(|(name, address)| (name.as_str(), *address))
+        self.list.devices.iter().map(|(name, address)| (name.as_str(), *address))
     }
 
     /// Returns name and address of the device that `word` stands for: its name, address or hardware address.
     pub fn find_device(&self, word: &str) -> Option<(&str, Ipv4Addr)> {
         let by_mac = || self.reserved(word.parse::<ClientKey>().ok()?);
         let address = self.device(word).or_else(|| self.number_of(word.parse().ok()?)).or_else(by_mac)?;
-        self.devices.iter().find(|(_, own)| **own == address).map(|(name, _)| (name.as_str(), address))
+        self.list.devices.iter().find(|(_, own)| **own == address).map(|(name, _)| (name.as_str(), address))
     }
 
     /// Returns why no host can have `address` as its fixed one, as the end of a sentence about it.

@@ -19,6 +19,7 @@ use super::bmc::BmcLayer;
 use super::devices::WrittenDevice;
 use super::hosts::WrittenHosts;
 use super::layer::{Entry, SystemLayer};
+use super::machine_list::Fingerprint;
 use super::members::{Listed, Listing};
 use super::text::{Mistake, Texts};
 
@@ -44,15 +45,21 @@ pub(crate) struct Written {
     pub(super) listings: BTreeMap<String, Listing>,
     pub(crate) nodes: Named<Node>,
     pub(super) devices: Named<WrittenDevice>,
+    pub(super) fingerprint: Fingerprint,
 }
 
 impl Written {
     /// Reads all texts. Fields with a mistake are left out of the result.
     pub(crate) fn read(texts: &Texts<'_>) -> (Self, Vec<Mistake>) {
-        let (whole, mistakes) = texts.parse();
-        let mut reader = Reader { mistakes };
-        let mut top = Section { table: whole, ..Section::default() };
+        let hasty = Self::read_by(texts, false);
+        if hasty.1.is_empty() { hasty } else { Self::read_by(texts, true) }
+    }
+
+    fn read_by(texts: &Texts<'_>, finds_all: bool) -> (Self, Vec<Mistake>) {
         let mut written = Self::default();
+        let (whole, mistakes) = texts.parse_for(Some(&mut written.fingerprint));
+        let mut reader = Reader { mistakes, finds_all };
+        let mut top = Section { table: whole, ..Section::default() };
         if let Some((_, all)) = top.table.remove_entry("all") {
             match Section::of("all", all) {
                 Ok(section) => written.all = reader.layer(section),
@@ -65,10 +72,7 @@ impl Written {
             written.listings.extend(listing.map(|listing| (name.get_ref().clone(), listing)));
             written.groups.push((name, layer));
         }
-        written.nodes = reader.named(&mut top, "node", |reader, mut section| Node {
-            identity: reader.part(&mut section),
-            layer: reader.layer(section),
-        });
+        written.nodes = reader.named(&mut top, "node", Reader::node);
         written.devices = reader.named(&mut top, "device", Reader::whole);
         Top {
             strangers: written.strangers,
@@ -86,8 +90,16 @@ impl Written {
 /// Reads the `[os.NAME]` sections of a text that has no mistake.
 pub(super) fn systems(text: &str) -> BTreeMap<String, SystemLayer> {
     let mut top = Section { table: DeTable::parse_recoverable(text).0.into_inner(), ..Section::default() };
-    let sections = Reader { mistakes: Vec::new() }.named(&mut top, "os", Reader::whole);
+    let sections = Reader::default().named(&mut top, "os", Reader::whole);
     sections.into_iter().map(|(name, layer)| (name.into_inner(), layer)).collect()
+}
+
+/// Reads a text that has the system settings of one section.
+pub(super) fn system_layer(text: &str) -> Option<SystemLayer> {
+    let mut reader = Reader::default();
+    let layer =
+        reader.whole(Section { table: DeTable::parse(text).ok()?.into_inner(), ..Section::default() });
+    reader.mistakes.is_empty().then_some(layer)
 }
 
 #[derive(Default, Deserialize)]
@@ -110,6 +122,12 @@ struct Section<'a> {
 }
 
 impl<'a> Section<'a> {
+    /// Returns the fields that are left. Reading the layer reports a value that is not valid.
+    fn fields(&self) -> toml::Table {
+        let fields = toml::de::Deserializer::from(Spanned::new(0..0, self.table.clone()));
+        toml::Table::deserialize(fields).unwrap_or_default()
+    }
+
     fn of(path: &str, value: Spanned<DeValue<'a>>) -> Result<Self, Mistake> {
         let at = value.span();
         match value.into_inner() {
@@ -137,8 +155,11 @@ pub fn field(path: &str, name: &str) -> String {
     format!("{path}{dot}\"{}\"", escaped.collect::<String>())
 }
 
+#[derive(Default)]
 struct Reader {
     mistakes: Vec<Mistake>,
+    /// Whether to find all mistakes with their fields, which takes a copy of each section.
+    finds_all: bool,
 }
 
 impl Reader {
@@ -175,13 +196,16 @@ impl Reader {
         Layer { boot: self.part(&mut section), system: self.whole(section) }
     }
 
+    fn node(&mut self, mut section: Section<'_>) -> Node {
+        let identity = self.part(&mut section);
+        let boot = self.part(&mut section);
+        let fields = section.table.keys().any(|name| name.get_ref() != "vars").then(|| section.fields());
+        Node { identity, layer: Layer { boot, system: self.whole(section) }, fields }
+    }
+
     fn group(&mut self, mut section: Section<'_>) -> (Layer, Option<Listing>) {
         let Listed { nodes } = self.part(&mut section);
-        let listing = nodes.map(|nodes| {
-            let fields = toml::de::Deserializer::from(Spanned::new(0..0, section.table.clone()));
-            // Reading the layer reports a value that is not valid.
-            Listing { nodes, fields: toml::Table::deserialize(fields).unwrap_or_default() }
-        });
+        let listing = nodes.map(|nodes| Listing { nodes, fields: section.fields() });
         (self.layer(section), listing)
     }
 
@@ -206,7 +230,8 @@ impl Reader {
         while !part.is_empty() {
             // toml's deserializer of a whole table would add four copies of the code for `T` to the program.
             let mut last = 0..0;
-            let fields = part.clone().into_iter().map(|(name, value)| {
+            let copy = if self.finds_all { part.clone() } else { std::mem::take(&mut part) };
+            let fields = copy.into_iter().map(|(name, value)| {
                 last = value.span();
                 (name.into_inner(), ValueDeserializer::from(value))
             });
@@ -331,6 +356,8 @@ pub(super) struct Subnet {
 pub(crate) struct Node {
     pub(super) identity: Identity,
     pub(crate) layer: Layer,
+    /// Its system settings as they are written; `None` if it has only `vars`.
+    pub(super) fields: Option<toml::Table>,
 }
 
 /// The identifiers, addresses and groups of a node.

@@ -29,7 +29,7 @@ pub(super) fn check(
     if written.is_empty() {
         return Hosts::new();
     }
-    let known = configuration.hosts("", None);
+    let known = configuration.make_hosts("", None);
     // A name may have one address of each family. Without IPv4, the host's number counts as its IPv4 address,
     // because nodes that do not know IPv6 read it as one.
     let key = |name: &str, address: IpAddr| (name.to_ascii_lowercase(), address.is_ipv4());
@@ -70,7 +70,7 @@ pub(super) fn check(
                     )
                 }
                 Some(other) => format!("`{name}` is the name of {other}, too: choose another"),
-                None if configuration.machines.get(name).is_some_and(|it| it.addresses.is_empty()) => {
+                None if configuration.list.machines.get(name).is_some_and(|it| it.addresses.is_empty()) => {
                     format!("`{name}` is a machine: set its `address` instead")
                 }
                 None => {
@@ -107,18 +107,30 @@ fn address(text: &str) -> Result<IpAddr, String> {
 
 impl Configuration {
     /// Returns the hosts of the machine with this name and address.
-    pub(super) fn hosts(&self, own_name: &str, own_address: Option<Ipv4Addr>) -> Hosts {
+    pub(super) fn hosts(&self, own_name: &str, own_address: Option<Ipv4Addr>) -> Arc<Hosts> {
+        if own_address.is_some_and(|address| self.addresses_of(own_name).first() != Some(&address)) {
+            return Arc::new(self.make_hosts(own_name, own_address));
+        }
+        Arc::clone(self.list.hosts.get_or_init(|| Arc::new(self.make_hosts("", None))))
+    }
+
+    /// Whether `other` gives all machines the same hosts.
+    pub(super) fn has_same_hosts(&self, other: &Self) -> bool {
+        self.has_same_list(other) || self.hosts("", None) == other.hosts("", None)
+    }
+
+    fn make_hosts(&self, own_name: &str, own_address: Option<Ipv4Addr>) -> Hosts {
         // A machine that runs on none of its fixed addresses takes its names along.
         let moved = own_address.filter(|address| !self.addresses_of(own_name).contains(address));
         let moved = self.addresses_of(own_name).first().copied().zip(moved);
-        let known = self.machines.iter().filter(|(name, _)| moved.is_none() || *name != own_name);
+        let known = self.list.machines.iter().filter(|(name, _)| moved.is_none() || *name != own_name);
         let known = known.filter_map(|(name, machine)| Some((*machine.addresses.first()?, name.as_str())));
         let of_machine = |number: Ipv4Addr, name: &str| -> Hosts {
             self.addresses_at(number).into_iter().map(|it| (it, self.host_names(name, number))).collect()
         };
         let mut hosts: Hosts = known.flat_map(|(number, name)| of_machine(number, name)).collect();
         // With both families, DHCP gives a device only its IPv4 address.
-        for (name, number) in &self.devices {
+        for (name, number) in &self.list.devices {
             hosts.insert(self.main_address(*number), self.host_names(name, *number));
         }
         hosts.extend(own_address.into_iter().flat_map(|number| of_machine(number, own_name)));
@@ -128,7 +140,7 @@ impl Configuration {
             }
             _ => Some(address),
         };
-        let outside = self.outside.iter().map(|(address, names)| (*address, names.clone()));
+        let outside = self.list.outside.iter().map(|(address, names)| (*address, names.clone()));
         for (address, names) in self.of_interfaces().into_iter().chain(outside) {
             let Some(address) = after_move(address) else { continue };
             let line = hosts.entry(address).or_default();
@@ -147,10 +159,10 @@ impl Configuration {
 
     /// Returns the addresses that [`Self::hosts`] has for an unlisted machine, without making their names.
     pub(super) fn host_addresses(&self) -> Vec<IpAddr> {
-        let of_machines = self.machines.values().filter_map(|machine| machine.addresses.first());
+        let of_machines = self.list.machines.values().filter_map(|machine| machine.addresses.first());
         let mut all: Vec<IpAddr> = of_machines.flat_map(|number| self.addresses_at(*number)).collect();
-        all.extend(self.devices.values().map(|number| self.main_address(*number)));
-        all.extend(self.outside.keys());
+        all.extend(self.list.devices.values().map(|number| self.main_address(*number)));
+        all.extend(self.list.outside.keys());
         self.visit_interfaces(&mut |interface| all.push(interface.address));
         all
     }
@@ -172,7 +184,7 @@ impl Configuration {
         }
         // Most machines have the same layers as the one before them.
         let mut merged = (Vec::new(), Interfaces::new());
-        for (name, machine) in &self.machines {
+        for (name, machine) in self.list.machines.iter() {
             let layers = self.layers_of(Some(name)).filter(|layer| !layer.network.is_empty());
             let layers: Vec<_> = layers.map(Arc::as_ptr).collect();
             if layers.is_empty() {

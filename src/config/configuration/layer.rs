@@ -238,14 +238,32 @@ pub struct SystemLayer {
     pub(crate) time_sources: Option<FilePath>,
 }
 
-layered!(SystemLayer: timezone locale may_differ ntp users groups files units mounts swap sysctl modules network packages syslog
+/// Implements what needs each field of [`SystemLayer`].
+macro_rules! system_layer {
+    ($($field:ident)*) => {
+        layered!(SystemLayer: $($field)*);
+
+        impl SystemLayer {
+            /// Whether it sets any field but these.
+            fn has_more_than(&self, fields: &[&str]) -> bool {
+                fn is_set<T: Default + PartialEq>(value: &T) -> bool {
+                    *value != T::default()
+                }
+                let Self { $($field),* } = self;
+                $(is_set($field) && !fields.contains(&stringify!($field)))||*
+            }
+        }
+    };
+}
+
+system_layer!(timezone locale may_differ ntp users groups files units mounts swap sysctl modules network packages syslog
     scratch agent health_checks health_timeout restart drain drain_timeout resume health soak max_down user_data vars admin_group unit_names time_sources);
 layered!(Agent: cpus job_upload_limit open_ports);
 
 impl SystemLayer {
     /// Whether it sets anything but `vars` and `network`, in which many machines differ.
     pub(crate) fn has_more_than_vars_and_network(&self) -> bool {
-        *self != Self { vars: self.vars.clone(), network: self.network.clone(), ..Self::default() }
+        self.has_more_than(&["vars", "network"])
     }
 
     /// Returns the files of the configuration that it names as templates.

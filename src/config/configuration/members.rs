@@ -36,7 +36,7 @@ pub(super) struct Members {
     listings: BTreeMap<String, Listing>,
     groups: BTreeMap<String, Vec<String>>,
     /// The pairs of groups that were compared.
-    compared: BTreeSet<[String; 2]>,
+    pub(super) compared: BTreeSet<[String; 2]>,
 }
 
 fn place(group: &str) -> String {
@@ -82,7 +82,7 @@ impl Members {
         for (index, second) in groups.iter().enumerate() {
             for first in groups.iter().take(index) {
                 if self.compared.insert([first.clone(), second.clone()])
-                    && let Some((at, path)) = self.disagreement(first, second)
+                    && let Some((at, path)) = disagreement(&self.listings, first, second)
                 {
                     let why = format!(
                         "{machine} is also in the group {first}, and the two give `{path}` different values: remove one, or \
@@ -95,12 +95,16 @@ impl Members {
         groups.extend(own);
         groups
     }
+}
 
-    /// Returns the place of the `second` group's list, and a field to which the two groups give different values.
-    fn disagreement(&self, first: &str, second: &str) -> Option<(Range<usize>, String)> {
-        let second = self.listings.get(second)?;
-        Some((second.nodes.span(), difference(&self.listings.get(first)?.fields, &second.fields, "")?))
-    }
+/// Returns the place of the `second` group's list, and a field to which the two groups give different values.
+pub(super) fn disagreement(
+    listings: &BTreeMap<String, Listing>,
+    first: &str,
+    second: &str,
+) -> Option<(Range<usize>, String)> {
+    let second = listings.get(second)?;
+    Some((second.nodes.span(), difference(&listings.get(first)?.fields, &second.fields, "")?))
 }
 
 /// Returns the path of a field that both tables have, with different values.

@@ -1,9 +1,8 @@
 //! Validates the nodes of a configuration: their identifiers, addresses and merged layers.
 
-use std::collections::{BTreeMap, BTreeSet, HashSet};
+use std::collections::{BTreeMap, BTreeSet, HashMap, HashSet};
 use std::net::Ipv4Addr;
 use std::ops::Range;
-use std::sync::Arc;
 
 use model::names::HOST_NAME_RULE;
 use pxe::dhcp::config::{ClientMatch, Reservation};
@@ -13,7 +12,7 @@ use super::bmc::{self, Bmcs};
 use super::check::{Checker, Layer};
 use super::devices::Device;
 use super::file::{Identity, Named, Node, OneOrMany, field};
-use super::layer::SystemLayer;
+use super::machine_list;
 use super::members::{Listing, Members};
 use super::words::{MAX_KERNEL_ARGS, client_id, group_name, is_host_name, mac, misspelt, uuid};
 use super::{Configuration, Machine, names, options};
@@ -28,6 +27,8 @@ pub(super) struct Nodes<'a, 'b> {
     addresses: BTreeSet<Ipv4Addr>,
     bmcs: Bmcs,
     members: Members,
+    /// The number of each combination of an image and groups.
+    classes: HashMap<(Option<String>, Vec<String>), usize>,
 }
 
 /// A section of the text: one node, or several whose names differ in a number.
@@ -37,6 +38,8 @@ struct Section {
     /// Where the kernel arguments are defined.
     args_at: Range<usize>,
     layer: Layer,
+    /// Its index among the sections that have system settings.
+    index: Option<usize>,
     groups: Option<Vec<String>>,
     /// The address of each of several nodes.
     addresses: Vec<Ipv4Addr>,
@@ -58,6 +61,7 @@ impl<'a, 'b> Nodes<'a, 'b> {
             addresses: BTreeSet::new(),
             bmcs: Bmcs::default(),
             members: Members::default(),
+            classes: HashMap::new(),
         }
     }
 
@@ -86,10 +90,14 @@ impl<'a, 'b> Nodes<'a, 'b> {
             let is_single = matches!(names.as_slice(), [name] if name == pattern.get_ref());
             let count = (!is_single).then_some(names.len());
             let bmc = bmc::Fields::check(self.checker, &place, node.layer.boot.bmc.take(), count);
+            let fields = node.fields.take();
             let mut section = self.section(place, at, node);
             section.layer.bmc = bmc;
-            base.sections
-                .extend(section.layer.system.clone().map(|layer| (pattern.get_ref().clone(), layer)));
+            if let Some(layer) = section.layer.system.take() {
+                let sections = &mut base.list_mut().sections;
+                section.index = Some(sections.len());
+                sections.push(machine_list::Section { name: pattern.get_ref().clone(), layer, fields });
+            }
             if is_single {
                 single.insert(pattern.into_inner(), section);
                 continue;
@@ -115,11 +123,12 @@ impl<'a, 'b> Nodes<'a, 'b> {
             let range = in_range.get(&name).and_then(|(range, n)| Some((ranges.get(*range)?, *n)));
             self.add(&name, range, single.remove(&name), base);
         }
+        base.list_mut().overlapping = self.members.compared;
         self.bmcs.devices
     }
 
     fn section(&mut self, place: String, at: Range<usize>, node: Node) -> Section {
-        let Node { mut identity, layer } = node;
+        let Node { mut identity, layer, .. } = node;
         let args_at = layer.boot.kernel_args.as_ref().map_or(at.clone(), Spanned::span);
         let layer = self.checker.layer(&place, layer);
         let groups = identity.group.take().map(|written| {
@@ -137,7 +146,7 @@ impl<'a, 'b> Nodes<'a, 'b> {
             }
             written.into_inner().0
         });
-        Section { place, at, args_at, layer, groups, addresses: Vec::new(), identity }
+        Section { place, at, args_at, layer, index: None, groups, addresses: Vec::new(), identity }
     }
 
     /// Checks a section for `count` nodes.
@@ -200,11 +209,10 @@ impl<'a, 'b> Nodes<'a, 'b> {
             }
             (written, _) => self.addresses(last, written, &clients, base),
         };
-        let systems: Vec<Arc<SystemLayer>> =
-            sections().filter_map(|section| section.layer.system.clone()).collect();
+        let sections = sections().filter_map(|section| section.index).collect();
+        let list = base.list_mut();
         for (n, client) in clients.into_iter().enumerate() {
-            base.names.insert(client.clone(), name.to_owned());
-            base.reservations.push(Reservation {
+            list.reservations.push(Reservation {
                 client,
                 address: addresses.get(n).copied(),
                 name: Some(name.to_owned()),
@@ -214,10 +222,12 @@ impl<'a, 'b> Nodes<'a, 'b> {
         let mut distinct = HashSet::new();
         addresses.retain(|address| distinct.insert(*address));
         for group in BTreeSet::from_iter(&groups) {
-            base.members.entry(group.clone()).or_default().push(name.to_owned());
+            list.members.entry(group.clone()).or_default().push(name.to_owned());
         }
-        let machine = Machine { kernel_args, image: whole.image, groups, addresses, systems, bmc };
-        base.machines.insert(name.to_owned(), machine);
+        let next = self.classes.len();
+        let class = *self.classes.entry((whole.image.clone(), groups.clone())).or_insert(next);
+        let machine = Machine { kernel_args, image: whole.image, groups, class, addresses, sections, bmc };
+        list.machines.push(name.to_owned(), machine);
     }
 
     /// Returns the identifiers of a node. A node in a range, or with a BMC, may get them later.

@@ -166,11 +166,11 @@ impl Configuration {
         let mut limits = Vec::new();
         for (name, layer) in &self.groups {
             if let Some(MaxDown(max_down)) = layer.max_down {
-                let machines = self.members.get(name).cloned().unwrap_or_default();
+                let machines = self.list.members.get(name).cloned().unwrap_or_default();
                 limits.push(SectionLimit { name, machines, max_down });
             }
         }
-        for (name, layer) in &self.sections {
+        for super::machine_list::Section { name, layer, .. } in &self.list.sections {
             if let Some(MaxDown(max_down)) = layer.max_down {
                 limits.push(SectionLimit {
                     name,

@@ -29,7 +29,7 @@ impl Configuration {
         for entry in &entries {
             let machine = directory.find(entry);
             match entry.trim_prefix('@') {
-                _ if self.machines.contains_key(entry) => selected.extend([entry.as_str()]),
+                _ if self.lists(entry) => selected.extend([entry.as_str()]),
                 "all" => selected.extend(self.names()),
                 group if self.group_sections.contains(group) => selected.extend(self.members(group)),
                 _ if machine.is_some() => selected.extend(machine),
@@ -49,7 +49,7 @@ impl Configuration {
 
     /// Whether it lists a machine called `name`.
     pub fn lists(&self, name: &str) -> bool {
-        self.machines.contains_key(name)
+        self.list.machines.get(name).is_some()
     }
 
     /// Whether there is a section `[group.NAME]`.
@@ -59,21 +59,29 @@ impl Configuration {
 
     /// Returns the machines that have a hardware address, a client identifier or a UUID.
     pub fn identified(&self) -> BTreeSet<&str> {
-        self.names.values().map(String::as_str).collect()
+        self.list.reservations.machines().map(|(_, name)| name).collect()
     }
 
     /// Returns the name that `other` has for each machine with a client identifier or a UUID.
     pub fn names_in<'a>(&self, other: &'a Self) -> BTreeMap<&str, &'a str> {
-        let identified = self.names.iter().filter(|(client, _)| !matches!(client, ClientMatch::Hardware(_)));
+        let identified = self
+            .list
+            .reservations
+            .machines()
+            .filter(|(client, _)| !matches!(client, ClientMatch::Hardware(_)));
         identified
-            .filter_map(|(client, name)| Some((name.as_str(), other.names.get(client)?.as_str())))
+            .filter_map(|(client, name)| Some((name, other.list.reservations.machine_of(client)?)))
             .collect()
     }
 
     /// Returns the machines that a client identifier or a UUID identifies, whatever their hardware address is.
     pub fn identified_without_mac(&self) -> BTreeSet<&str> {
-        let others = self.names.iter().filter(|(client, _)| !matches!(client, ClientMatch::Hardware(_)));
-        others.map(|(_, name)| name.as_str()).collect()
+        let others = self
+            .list
+            .reservations
+            .machines()
+            .filter(|(client, _)| !matches!(client, ClientMatch::Hardware(_)));
+        others.map(|(_, name)| name).collect()
     }
 }
 

@@ -20,7 +20,9 @@ use fabric::trust::{ConfigurationFiles, decode_configuration};
 use serde::Deserialize;
 use toml::{Spanned, Table};
 
+use super::excerpt;
 use super::text::{Texts, is_text};
+pub(super) use write::document;
 
 /// Name of the generated text.
 const GENERATED: &str = "cluster.toml";
@@ -39,7 +41,9 @@ pub fn first_set<'a>(files: &ConfigurationFiles, paths: &[&'a str]) -> Option<&'
         let mut matches = table.iter().filter(|(name, _)| first == "*" || *name == first);
         matches.any(|(_, value)| rest.is_empty() || value.as_table().is_some_and(|inner| has(inner, rest)))
     }
-    let table = merged(files).ok()?;
+    let words: Vec<&str> =
+        paths.iter().filter_map(|path| path.rsplit('.').find(|word| *word != "*")).collect();
+    let table = merged(&excerpt::mentioning(files, &words)).ok()?;
     paths.iter().copied().find(|path| has(&table, path))
 }
 
@@ -50,7 +54,7 @@ pub fn first_set<'a>(files: &ConfigurationFiles, paths: &[&'a str]) -> Option<&'
 pub fn single_text(files: &ConfigurationFiles) -> anyhow::Result<String> {
     match files.iter().filter(|(name, _)| is_text(name)).collect::<Vec<_>>().as_slice() {
         [(_, text)] => Ok(String::from_utf8_lossy(text).into_owned()),
-        _ => Ok(write::document(&merged(files)?)),
+        _ => Ok(document(&merged(files)?)),
     }
 }
 

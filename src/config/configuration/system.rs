@@ -37,7 +37,7 @@ pub struct System {
     /// The kinds of addresses that the machine has.
     pub families: Families,
     /// The names of all machines and of other hosts.
-    pub hosts: Hosts,
+    pub hosts: Arc<Hosts>,
     /// DNS servers.
     pub name_servers: Vec<IpAddr>,
     /// The domains in which short names are looked up.
@@ -273,7 +273,7 @@ impl Configuration {
     /// Returns the system of a machine, and a problem for each file that cannot be rendered.
     pub fn system(self: &Arc<Self>, query: SystemQuery<'_>) -> (System, Vec<Problem>) {
         let layer = self.system_layer(query.machine, query.os);
-        let machine = query.machine.and_then(|name| self.machines.get(name));
+        let machine = query.machine.and_then(|name| self.list.machines.get(name));
         let address = query.address.or(machine.and_then(|machine| machine.addresses.first().copied()));
         let templates = Templates::new(self, SystemQuery { address, ..query });
         let scratch = layer.volumes();
@@ -463,19 +463,19 @@ impl Configuration {
 
     /// Returns the names of all groups that have machines.
     pub fn group_names(&self) -> BTreeSet<&str> {
-        self.members.keys().map(String::as_str).collect()
+        self.list.members.keys().map(String::as_str).collect()
     }
 
     /// Returns the groups of a machine, lowest precedence first.
     pub fn groups_of(&self, machine: Option<&str>) -> &[String] {
         machine
-            .and_then(|name| self.machines.get(name))
+            .and_then(|name| self.list.machines.get(name))
             .map_or(&self.unlisted_groups, |machine| &machine.groups)
     }
 
     /// Returns the addresses of a machine, one for each interface that boots.
     pub fn addresses_of(&self, name: &str) -> &[Ipv4Addr] {
-        self.machines.get(name).map_or(&[], |machine| &machine.addresses)
+        self.list.machines.get(name).map_or(&[], |machine| &machine.addresses)
     }
 
     /// Returns domain and DNS servers of a machine.

@@ -25,9 +25,13 @@ impl Configuration {
     }
 
     /// Returns the numbers of the hosts that it names, as far as they lie in its subnets.
-    pub(super) fn taken_addresses(&self) -> BTreeSet<Ipv4Addr> {
+    pub(super) fn taken_addresses(&self) -> &BTreeSet<Ipv4Addr> {
+        self.list.taken.get_or_init(|| self.find_taken_addresses())
+    }
+
+    fn find_taken_addresses(&self) -> BTreeSet<Ipv4Addr> {
         let mut taken = self.host_addresses();
-        for machine in self.machines.values() {
+        for machine in self.list.machines.values() {
             taken.extend(machine.addresses.iter().copied().map(IpAddr::from));
             taken.extend(machine.bmc.as_ref().and_then(|bmc| bmc.address.parse::<IpAddr>().ok()));
         }
@@ -36,7 +40,7 @@ impl Configuration {
             taken.extend(subnet.ipv6_name_servers.iter().copied().map(IpAddr::from));
         }
         let of_subnets = self.subnets().map(|subnet| &subnet.options);
-        let of_clients = self.reservations.iter().map(|reservation| &reservation.overrides.options);
+        let of_clients = self.list.reservations.iter().map(|reservation| &reservation.overrides.options);
         for (code, value) in of_subnets.chain(of_clients).flatten() {
             taken.extend(options::servers(*code, value).map(IpAddr::from));
         }
@@ -125,7 +129,7 @@ all.syslog = 'tcp:10.77.1.9:514'
 group.g.mounts.'/home'.what = '10.77.1.10:/home'
 node.n2.network.b = {ports = 'eth1', address = '10.77.1.11/22', routes.default = '10.77.1.12'}
 ";
-        let taken = Configuration::read(&one_text(text), &settings()).unwrap().taken_addresses();
+        let taken = Configuration::read(&one_text(text), &settings()).unwrap().taken_addresses().clone();
         assert_eq!(taken, (1..=12).map(|last| Ipv4Addr::new(10, 77, 1, last)).collect());
     }
 
@@ -141,7 +145,7 @@ all.ntp = ['fd09::a09:5', 'fd08::a09:9']
 all.syslog = 'tcp:fd09::a09:6:514'
 all.mounts.'/home'.what = '[fd09::a09:7]:/home'
 ";
-        let taken = read_with_prefix(text).unwrap().taken_addresses();
+        let taken = read_with_prefix(text).unwrap().taken_addresses().clone();
         assert_eq!(taken, (1..=7).map(|last| Ipv4Addr::new(10, 9, 0, last)).collect());
     }
 

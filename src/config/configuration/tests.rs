@@ -111,7 +111,9 @@ fn groups_are_layers_and_the_node_is_on_top() {
          [node.n]\nmac = ['02:00:00:00:00:01', '02:00:00:00:00:02']\ngroup = ['a', 'b']\noptions.225 = 'n'\nkernel-args = 'y'",
     );
     assert_eq!(machines.kernel_args(Some("n")), "x=1 x=2 y");
-    let [one, two] = machines.reservations.iter().collect::<Vec<_>>()[..] else { panic!("{machines:?}") };
+    let [one, two] = machines.list.reservations.iter().collect::<Vec<_>>()[..] else {
+        panic!("{machines:?}")
+    };
     assert_eq!(one.overrides, two.overrides);
     assert_eq!(one.overrides.options.keys().copied().collect::<Vec<_>>(), [26, 224, 225]);
     assert_eq!(one.overrides.options[&26], [0x23, 0x28]);

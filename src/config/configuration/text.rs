@@ -1,13 +1,16 @@
 //! The TOML files of a configuration as one table with the file and line of each value.
 //!
-//! Positions are byte offsets into the concatenation of all files in name order.
+//! Positions are byte offsets into the concatenation of all files. The longest comes first, so that its positions need not move.
 
+use std::cell::OnceCell;
 use std::ops::Range;
 
+use fabric::id::Hash;
 use fabric::trust::ConfigurationFiles;
 use toml::Spanned;
 use toml::de::{DeTable, DeValue};
 
+use super::machine_list::{Fingerprint, Source};
 use super::{Problem, saved};
 
 /// Maximum number of TOML files.
@@ -16,13 +19,14 @@ const MAX_TEXTS: usize = 256;
 /// The TOML files of a configuration.
 pub(crate) struct Texts<'a>(Vec<Text<'a>>);
 
+#[derive(Clone)]
 struct Text<'a> {
     name: &'a str,
     text: &'a str,
     /// Position of its first byte.
     start: usize,
     /// The offsets of its line ends.
-    line_ends: Vec<usize>,
+    line_ends: OnceCell<Vec<usize>>,
 }
 
 /// A mistake at a position.
@@ -45,7 +49,6 @@ impl<'a> Texts<'a> {
     /// A problem if there are too many, or one is not UTF-8.
     pub(crate) fn of(files: &'a ConfigurationFiles) -> Result<Self, Problem> {
         let mut texts: Vec<Text<'a>> = Vec::new();
-        let mut start = 0;
         for (name, content) in files.iter().filter(|(name, _)| is_text(name)) {
             let problem = |line, why: &str| Problem::of_file(name, line, why.to_owned());
             if texts.len() == MAX_TEXTS {
@@ -58,16 +61,35 @@ impl<'a> Texts<'a> {
                 let before = content.get(..error.valid_up_to()).unwrap_or_default();
                 problem(line(before), "this is not UTF-8: save the file in that encoding")
             })?;
-            let line_ends = text.match_indices('\n').map(|(at, _)| at).collect();
-            texts.push(Text { name, text, start, line_ends });
-            // One more, so that the end of a file is not the start of the next.
-            start += text.len() + 1;
+            texts.push(Text { name, text, start: 0, line_ends: OnceCell::new() });
+        }
+        let longest =
+            texts.iter().max_by_key(|text| text.text.len()).map(|text| (text.name, text.text.len()));
+        let (first, length) = longest.unwrap_or_default();
+        // One more, so that the end of a file is not the start of the next.
+        let mut start = length + 1;
+        for text in texts.iter_mut().filter(|text| text.name != first) {
+            text.start = start;
+            start += text.text.len() + 1;
         }
         Ok(Self(texts))
     }
 
+    /// Returns the texts besides those of a list of machines; `None` unless exactly those are here.
+    pub(super) fn without(&self, source: &Source) -> Option<Self> {
+        let mut expected = source.texts.iter().peekable();
+        let mut others = self.0.clone();
+        others.retain(|text| expected.next_if_eq(&&Hash::of(text.text.as_bytes())).is_none());
+        expected.peek().is_none().then_some(Self(others))
+    }
+
     /// Parses all texts. Leaves out malformed fields and later duplicates.
     pub(crate) fn parse(&self) -> (DeTable<'a>, Vec<Mistake>) {
+        self.parse_for(None)
+    }
+
+    /// Does what [`Self::parse`] does, and adds each text to the `fingerprint`.
+    pub(super) fn parse_for(&self, mut fingerprint: Option<&mut Fingerprint>) -> (DeTable<'a>, Vec<Mistake>) {
         let mut whole = DeTable::new();
         let mut mistakes = Vec::new();
         for text in &self.0 {
@@ -80,6 +102,9 @@ impl<'a> Texts<'a> {
                     why: saved::toml_error(text.text, &error),
                 }
             }));
+            if let Some(fingerprint) = &mut fingerprint {
+                fingerprint.add(text.text, table.get_ref());
+            }
             self.merge(&mut whole, moved(table.into_inner(), text.start), "", &mut mistakes);
         }
         (whole, mistakes)
@@ -88,19 +113,19 @@ impl<'a> Texts<'a> {
     /// Adds `more` to `table`. Nothing may be set in both.
     fn merge(&self, table: &mut DeTable<'a>, more: DeTable<'a>, path: &str, mistakes: &mut Vec<Mistake>) {
         for (name, value) in more {
-            let field = format!("{path}{}", name.get_ref());
+            let field = || format!("{path}{}", name.get_ref());
             match table.get_mut(name.get_ref().as_ref()) {
                 None => {
                     table.insert(name, value);
                 }
                 Some(known) => match (known.get_mut(), value.into_inner()) {
                     (DeValue::Table(known), DeValue::Table(value)) => {
-                        self.merge(known, value, &format!("{field}."), mistakes);
+                        self.merge(known, value, &format!("{}.", field()), mistakes);
                     }
                     _ => {
                         let (file, line) = self.place(known.span().start);
                         let why = format!("{file}:{line} sets it, too: remove one");
-                        mistakes.push(Mistake { at: name.span(), field, why });
+                        mistakes.push(Mistake { at: name.span(), field: field(), why });
                     }
                 },
             }
@@ -109,16 +134,22 @@ impl<'a> Texts<'a> {
 
     /// Splits the file that has a position there.
     pub(crate) fn around(&self, position: usize) -> (&'a str, &'a str) {
-        let text = self.0.iter().rev().find(|text| text.start <= position);
-        text.and_then(|text| text.text.split_at_checked(position - text.start)).unwrap_or_default()
+        self.at(position)
+            .and_then(|text| text.text.split_at_checked(position - text.start))
+            .unwrap_or_default()
     }
 
     /// Returns file and line of a position.
     pub(super) fn place(&self, position: usize) -> (&'a str, usize) {
-        let text = self.0.iter().rev().find(|text| text.start <= position);
-        text.map_or(("", 1), |text| {
-            (text.name, 1 + text.line_ends.partition_point(|end| *end < position - text.start))
+        self.at(position).map_or(("", 1), |text| {
+            let ends =
+                text.line_ends.get_or_init(|| text.text.match_indices('\n').map(|(at, _)| at).collect());
+            (text.name, 1 + ends.partition_point(|end| *end < position - text.start))
         })
+    }
+
+    fn at(&self, position: usize) -> Option<&Text<'a>> {
+        self.0.iter().filter(|text| text.start <= position).max_by_key(|text| text.start)
     }
 }
 

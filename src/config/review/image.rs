@@ -209,7 +209,7 @@ pub(super) fn system_of(configuration: &Arc<Configuration>, kind: &Kind<'_>, os:
     let address = Some(configuration.likely_address(kind.first()));
     let (mut system, _) =
         configuration.system(SystemQuery { machine, name: host_name(machine), address, os });
-    system.hosts.clear();
+    system.hosts = std::sync::Arc::default();
     system
 }
 

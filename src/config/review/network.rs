@@ -50,7 +50,7 @@ impl Configuration {
         let mut mistakes = BTreeMap::new();
         let mut parts = BTreeSet::new();
         let mut whole = BTreeSet::new();
-        let fabric = self.machines.iter().flat_map(|(name, machine)| {
+        let fabric = self.list.machines.iter().flat_map(|(name, machine)| {
             let addresses = machine.addresses.iter().flat_map(|number| self.addresses_at(*number));
             addresses.map(move |address| (address, name.as_str()))
         });

@@ -66,7 +66,7 @@ impl Cleaning {
     fn delete(&self, role: Role, releases: &[ObjectId], deleted: &mut Deleted) -> anyhow::Result<u64> {
         if role == Role::Operator {
             let heads = self.swarm.heads(Heads::clone);
-            let fabric = Fabric { store: self.store.clone(), trust_root: self.trust_root, heads };
+            let fabric = Fabric::new(self.store.clone(), self.trust_root, heads);
             let done = publish::remove_releases(&fabric, releases)?;
             deleted.releases.extend(releases);
             deleted.blobs.extend(done.removed);

@@ -212,7 +212,7 @@ impl Pages {
         let json = |value: serde_json::Value| ServedFile::memory("application/json", value.to_string());
         let status = &self.status;
         match page {
-            Page::Status => json(status.json().await),
+            Page::Status => json(status.json(false).await),
             Page::Metrics => {
                 let peers = status.members.get().len();
                 let own = metrics::of(&status.services.get(), peers, status.serves_boot()).await;

@@ -102,7 +102,9 @@ impl Answers {
         let Some(Pending { request, mut stream }) = read_request(stream).await else { return Ok(()) };
         let to = &mut stream;
         match request {
-            Request::Status => answer(to, &self.status.json().await).await,
+            Request::Status { without_machines } => {
+                answer(to, &self.status.json(without_machines).await).await
+            }
             Request::Fleet { query } => {
                 // A command must see what an earlier one has seen.
                 if matches!(query, Query::Machines | Query::Changes { since: None, .. }) {

@@ -95,8 +95,10 @@ impl CandidateFetcher {
             store.set_head(&format!("{name}{FILES}"), &files)?;
         }
         let options = Arc::clone(&self.options);
+        let known = self.settings.get().map(|active| Arc::clone(active.configuration.machine_list()));
         let read = tokio::task::spawn_blocking(move || {
-            let configuration = Configuration::read(&configuration_files(&store, &signed)?, &signed)?;
+            let files = configuration_files(&store, &signed)?;
+            let configuration = Configuration::read_with(&files, &signed, known.as_ref())?;
             anyhow::Ok(activate(Some(id), signed, configuration, UefiFiles::default(), &options))
         });
         Ok(read.await?.map_err(|error| format!("its node cannot read the configuration: {error:#}")))

@@ -254,11 +254,13 @@ impl Applier {
             return Ok(());
         }
         let generation = settings.generation;
-        let configuration = match Configuration::read(&files, &settings) {
+        let active = self.settings.get();
+        let known = active.as_ref().map(|active| active.configuration.machine_list());
+        let configuration = match Configuration::read_with(&files, &settings, known) {
             Ok(configuration) => configuration,
             Err(error) => {
                 self.events.emit(Event::MachinesRefused { generation, error: error.to_string() });
-                if self.settings.get().is_some() {
+                if active.is_some() {
                     *self.last.lock() = Some(id);
                     self.report(&error);
                     return Ok(());

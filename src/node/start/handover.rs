@@ -135,7 +135,7 @@ pub(crate) async fn confirm(
             // Other errors are temporary: the queue is full, or the successor is just ending.
             _ => {}
         }
-        if let Ok(line) = control::ask_line(path, &Request::Status, Some(silence / 3)).await {
+        if let Ok(line) = control::ask_line(path, &Request::STATUS, Some(silence / 3)).await {
             kill_at = Instant::now() + silence;
             let boots = serde_json::from_str::<Status>(&line).map_or(true, |status| status.serves_boot);
             let answers_since = *first_answer.get_or_insert_with(Instant::now);

@@ -1,6 +1,6 @@
 //! Sorts all machines by what they boot, for the commands that talk about many of them.
 
-use std::collections::HashMap;
+use std::collections::{HashMap, HashSet};
 
 use config::configuration::names::fold;
 use fabric::trust::Arch;
@@ -40,27 +40,61 @@ impl Cohort {
     }
 }
 
-impl Chooser<'_> {
+impl<'a> Chooser<'a> {
+    /// Returns each machine for which `decide` has a number, with that. `None` stands for unlisted machines.
+    ///
+    /// Asks only once for all machines that have the same image, groups and rollouts.
+    fn for_each_machine(
+        &self,
+        decide: &mut dyn FnMut(Option<&'a str>) -> Option<usize>,
+    ) -> Vec<(Option<&'a str>, usize)> {
+        let mut of_class = Vec::new();
+        let mut all = Vec::new();
+        for (name, class) in self.configuration.names_with_class() {
+            of_class.resize(of_class.len().max(class + 1), None);
+            let is_on_trial = self.rollouts.iter().any(|known| known.rollout.is_trial_of(name));
+            let decided = match of_class.get_mut(class).filter(|_| !is_on_trial) {
+                Some(known) => *known.get_or_insert_with(|| decide(Some(name))),
+                None => decide(Some(name)),
+            };
+            all.extend(decided.map(|number| (Some(name), number)));
+        }
+        all.extend(decide(None).map(|number| (None, number)));
+        all
+    }
+
+    /// Returns the groups whose rollouts decide what some machine boots.
+    #[must_use]
+    pub fn deciding_groups(&self) -> HashSet<&'a str> {
+        let mut groups = HashSet::new();
+        self.for_each_machine(&mut |machine| {
+            groups.extend(self.rollout_of(machine).map(|(group, _)| group));
+            None
+        });
+        groups
+    }
+
     /// Sorts the machines of `group` by what they boot if they have this architecture.
     #[must_use]
     pub fn cohorts(&self, group: &str, arch: Arch) -> Vec<Cohort> {
         let mut cohorts = Vec::<Cohort>::new();
         // Machines with the same image and the same rollout boot the same.
         let mut places = HashMap::new();
-        for machine in self.configuration.names().map(Some).chain([None]) {
-            if !self.is_in(machine, group) {
-                continue;
-            }
-            let Some(chosen) = self.image_of(machine) else { continue };
+        let placed = self.for_each_machine(&mut |machine| {
+            let chosen = self.image_of(machine).filter(|_| self.is_in(machine, group))?;
             let rollout = self.rollout_of(machine).map(|(group, _)| group);
-            let place = *places.entry((chosen, rollout)).or_insert_with(|| {
+            Some(*places.entry((chosen, rollout)).or_insert_with(|| {
                 let image = split(chosen).0.to_owned();
                 let boots = self.possible_boots(machine, arch);
-                cohorts.iter().position(|it| it.image == image && it.boots == boots).unwrap_or_else(|| {
-                    cohorts.push(Cohort { image, boots, ..Cohort::default() });
-                    cohorts.len() - 1
-                })
-            });
+                cohorts.iter().position(|known| known.image == image && known.boots == boots).unwrap_or_else(
+                    || {
+                        cohorts.push(Cohort { image, boots, ..Cohort::default() });
+                        cohorts.len() - 1
+                    },
+                )
+            }))
+        });
+        for (machine, place) in placed {
             let Some(cohort) = cohorts.get_mut(place) else { continue };
             match machine {
                 Some(name) => cohort.machines.push(name.to_owned()),

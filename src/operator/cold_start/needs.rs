@@ -1,6 +1,6 @@
 //! Which versions are in use, and why.
 
-use std::collections::{BTreeSet, HashSet};
+use std::collections::BTreeSet;
 
 use config::configuration::Configuration;
 use fabric::id::ObjectId;
@@ -149,9 +149,7 @@ impl ColdStart<'_> {
     }
 
     fn of_rollouts(&self) -> Vec<Need> {
-        let machines = self.configuration.names().map(Some).chain([None]);
-        let deciding: HashSet<&str> =
-            machines.filter_map(|name| self.chooser.rollout_of(name)).map(|(group, _)| group).collect();
+        let deciding = self.chooser.deciding_groups();
         let mut needs = Vec::new();
         for (group, rollout) in &self.rollouts {
             let mut labels = Vec::new();

@@ -70,7 +70,7 @@ pub(super) fn tidy(
     heads: &Heads,
     in_use: &[ObjectId],
 ) -> anyhow::Result<Published> {
-    let fabric = Fabric { store: store.clone(), trust_root, heads: heads.clone() };
+    let fabric = Fabric::new(store.clone(), trust_root, heads.clone());
     protect_config(&fabric)?;
     clean(&fabric, protected_releases(store)?.into_iter().collect(), in_use)
 }

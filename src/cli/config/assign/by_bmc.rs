@@ -176,7 +176,7 @@ struct Watch<'a> {
 impl Watch<'_> {
     /// Returns the MAC addresses that have appeared since `time`, each only once.
     fn new_since(&mut self, time: Instant) -> anyhow::Result<Vec<String>> {
-        let status = ask_node::<Status>(&self.target.node.state, &Request::Status, None);
+        let status = ask_node::<Status>(&self.target.node.state, &Request::STATUS, None);
         let mut machines = status.context("--power-on needs the node on this computer")?.machines;
         // The configuration may know a machine by its UUID.
         machines.retain(|machine| !self.identified.contains(machine.name.as_str()));

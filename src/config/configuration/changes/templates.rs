@@ -101,7 +101,7 @@ fn is_assumed(configuration: &Configuration, machine: Name<'_>, output: Output) 
 
 fn has_same_groups(old: &Configuration, new: &Configuration) -> bool {
     let [before, after] =
-        [old, new].map(|side| side.machines.iter().map(|(name, known)| (name, &known.groups)));
+        [old, new].map(|side| side.list.machines.iter().map(|(name, known)| (name, &known.groups)));
     before.eq(after) && old.group_names().into_iter().eq(new.group_names())
 }
 

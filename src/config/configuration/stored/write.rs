@@ -3,7 +3,7 @@
 use toml::{Table, Value};
 
 /// Returns the text of `table`.
-pub(super) fn document(table: &Table) -> String {
+pub(in crate::configuration) fn document(table: &Table) -> String {
     let mut text = String::new();
     add_lines(&mut text, "", table);
     text

@@ -77,9 +77,9 @@ pub(crate) struct StatusReader {
 
 impl StatusReader {
     /// Returns the status as the node sends it.
-    pub(crate) async fn json(&self) -> serde_json::Value {
+    pub(crate) async fn json(&self, without_machines: bool) -> serde_json::Value {
         let members = self.members.get();
-        let machines = self.machines().await;
+        let machines = if without_machines { Vec::new() } else { self.machines().await };
         let status = self.status(&members, &machines).await;
         let mut json = with_versions(&status, &members);
         families::add(&mut json, self.families());

@@ -65,7 +65,7 @@ fn a_node_answers_while_its_subjects_are_updated() {
         }
         .status();
         for _ in 0..2000 {
-            assert_eq!(status.json().await["name"], "example");
+            assert_eq!(status.json(false).await["name"], "example");
         }
         done.send(()).unwrap();
     };

@@ -196,7 +196,7 @@ impl Shared {
     }
 
     fn fabric(&self, heads: Heads) -> Fabric {
-        Fabric { store: self.store.clone(), trust_root: self.trust_root, heads }
+        Fabric::new(self.store.clone(), self.trust_root, heads)
     }
 
     fn table(&self, heads: Heads) -> Rc<Table> {

@@ -101,7 +101,7 @@ impl Members {
 
     pub(super) fn status(&self, number: u8) -> anyhow::Result<Value> {
         let state = if number == 1 { "state".into() } else { format!("m{number}.state") };
-        ask_node(&self.operator.path(&state), &Request::Status, Some(TIMEOUT))
+        ask_node(&self.operator.path(&state), &Request::STATUS, Some(TIMEOUT))
     }
 
     /// Returns the machines that `status` on a node shows as online.

@@ -103,7 +103,7 @@ impl World {
 
     fn fabric(&self, table: usize) -> Fabric {
         let heads = self.tables[table].heads.clone();
-        Fabric { store: self.store.clone(), trust_root: self.operators[0].trust_root(), heads }
+        Fabric::new(self.store.clone(), self.operators[0].trust_root(), heads)
     }
 
     /// Lets the operator `who` give a command.
