@@ -8,7 +8,7 @@ use netlab::{Cidr, Host, Lab, LinkShape};
 use tempfile::TempDir;
 
 use crate::loss;
-use crate::measure::{claim_memory, write_noise};
+use crate::measure::{Busy, claim_memory, write_noise};
 
 /// Deadline for a whole crowd.
 pub(crate) const DEADLINE: Duration = Duration::from_secs(300);
@@ -79,6 +79,8 @@ pub(crate) struct Figures {
     pub(crate) copies: f64,
     /// CPU seconds of the whole computer for each GiB delivered.
     pub(crate) cpu: f64,
+    /// The percentage of the time in which the processors were busy.
+    pub(crate) busy: f64,
 }
 
 /// A seeder, which is host 0, its file, and the hosts that fetch it.
@@ -159,17 +161,24 @@ impl Arena {
 
     /// Checks all copies, and returns the figures of a run. `before` is the result of [`Arena::begin`].
     /// `took` has the time of each node from its start.
-    pub(crate) fn figures(&self, before: u64, took: &[Duration], cpu_seconds: f64) -> Figures {
+    pub(crate) fn figures(&self, before: u64, took: &[Duration], busy: Busy) -> Figures {
         let copies = (self.sent() - before) as f64 / self.crowd.size as f64;
         let original = hash(&self.file(0));
         for number in 1..=self.nodes() {
             assert_eq!(hash(&self.file(number)), original, "host {number} has a wrong file");
         }
-        let cpu = cpu_seconds * 1024.0 / self.delivered_mib();
+        let cpu = busy.seconds * 1024.0 / self.delivered_mib();
         let longest = |times: &[Duration]| Some(times.iter().max()?.as_secs_f64() / self.one_copy());
         let (ordinary, stragglers) = took.split_at(self.crowd.ordinary());
         let lost = (self.crowd.case == Case::Lossy).then(|| loss::counted(&self.hosts));
-        Figures { last: longest(ordinary).unwrap(), stragglers: longest(stragglers), lost, copies, cpu }
+        Figures {
+            last: longest(ordinary).unwrap(),
+            stragglers: longest(stragglers),
+            lost,
+            copies,
+            cpu,
+            busy: busy.percent,
+        }
     }
 
     /// Removes the copies, for the next run.

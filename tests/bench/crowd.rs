@@ -148,7 +148,7 @@ fn run_in(arena: &Arena) -> Run {
         seeder_usage = usage(seeder.id());
     }
     drop(sampling);
-    let cpu = busy.seconds();
+    let cpu = busy.finish();
     let traced = perf.map_or_default(Perf::finish);
     let all = nodes.iter().map(|node| (&node.host, &node.child)).chain([(&hosts[0], &seeder)]);
     let counts = all.flat_map(|(host, child)| counts::of_node(host, child.id(), PORT)).chain(traced);

@@ -20,6 +20,7 @@ fn print_times(all: &[Results]) {
         "time ÷ (S/B)",
         "copies sent by the seeder",
         "CPU seconds per GiB delivered",
+        "% of the cores busy",
     ]);
     for results in all {
         let ours: Vec<Figures> = results.ours.iter().map(|run| run.figures).collect();
@@ -29,7 +30,10 @@ fn print_times(all: &[Results]) {
             let ratios: Vec<Figures> =
                 ours.iter().zip(theirs).map(|(ours, theirs)| ratio(ours, theirs)).collect();
             let cpu = figure_of(&ratios, 2, |ratio| ratio.cpu);
-            table::row("", &["ratio".to_owned(), times(&results.crowd, &ratios), String::new(), cpu]);
+            table::row(
+                "",
+                &["ratio".to_owned(), times(&results.crowd, &ratios), String::new(), cpu, String::new()],
+            );
         }
     }
 }
@@ -41,6 +45,7 @@ fn ratio(ours: &Figures, theirs: &Figures) -> Figures {
         lost: None,
         copies: ours.copies / theirs.copies,
         cpu: ours.cpu / theirs.cpu,
+        busy: ours.busy / theirs.busy,
     }
 }
 
@@ -50,6 +55,7 @@ fn cells_of(program: &str, crowd: &Crowd, runs: &[Figures]) -> Vec<String> {
         times(crowd, runs),
         figure_of(runs, 2, |run| run.copies),
         figure_of(runs, 1, |run| run.cpu),
+        figure_of(runs, 0, |run| run.busy),
     ]
 }
 

@@ -78,6 +78,13 @@ pub(crate) fn succeed(command: &mut Command) -> anyhow::Result<String> {
     Ok(String::from_utf8(output.stdout)?)
 }
 
+/// The CPU time of the whole computer, and its share of what the processors could have done.
+#[derive(Debug, Clone, Copy)]
+pub(crate) struct Busy {
+    pub(crate) seconds: f64,
+    pub(crate) percent: f64,
+}
+
 /// Counts the CPU time of the whole computer. The kernel's work on packets belongs to no process.
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct BusyTime {
@@ -90,10 +97,12 @@ impl BusyTime {
         Self { since: Instant::now(), idle: processors().1 }
     }
 
-    /// Returns the seconds for which all processors together have worked since the start.
-    pub(crate) fn seconds(self) -> f64 {
+    /// Returns how much all processors together have worked since the start.
+    pub(crate) fn finish(self) -> Busy {
         let (count, idle) = processors();
-        self.since.elapsed().as_secs_f64() * count - (idle - self.idle)
+        let available = self.since.elapsed().as_secs_f64() * count;
+        let seconds = available - (idle - self.idle);
+        Busy { seconds, percent: 100.0 * seconds / available }
     }
 }
 

@@ -74,7 +74,7 @@ fn libtorrent(arena: &Arena) -> Figures {
     }
     sessions[1..].iter_mut().for_each(|session| session.expect("done"));
     let took = vec![begun.elapsed(); arena.nodes()];
-    let cpu = busy.seconds();
+    let cpu = busy.finish();
     for mut session in sessions {
         // Closes its input, which ends it.
         session.child.wait().unwrap();

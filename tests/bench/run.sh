@@ -7,7 +7,7 @@
 # `cold-start` also writes the chart of the README. The top of each benchmark lists the variables that change it. With one
 # of them, or after a failure, the output is only in target/bench.
 set -euo pipefail
-with_tables=(login cold-start simulation swarm stragglers pair rest dhcp files import site lab whole-way secure-boot ipv6)
+with_tables=(login cold-start simulation swarm stragglers pair rest dhcp files import inputs site lab whole-way secure-boot ipv6)
 BOOTFABRIC_PROGRAM=$(realpath -e "$1")
 export BOOTFABRIC_PROGRAM
 shift
@@ -44,7 +44,7 @@ print(f"| `{sys.argv[1]}` |", " | ".join(f"{cell:.1f}" for cell in cells), "|")'
 # Runs a section, and prints its tables. The caller tests the result, so `set -e` does not apply here.
 measure() {
     case $1 in
-        login | rest | dhcp | import | lab | ipv6 | whole-way | secure-boot) bench "${1/-/_}" ;;
+        login | rest | dhcp | import | inputs | lab | ipv6 | whole-way | secure-boot) bench "${1/-/_}" ;;
         cold-start) PLOT=$results/cold-start.svg bench cold_start ;;
         site)
             local released

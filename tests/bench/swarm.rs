@@ -31,6 +31,8 @@
 //! | `tls` | chunks over plain HTTP and over TLS, as between members |
 //! | `pair` | one seeder and one fetching node on loopback, compared with nginx + curl + b3sum |
 //!
+//! The links of `crowd-32`, `crowd-64` and `loss-16` are so slow that two cores stay a third idle.
+//!
 //! Each node's time counts from its own start. CPU time is that of the whole computer, including the switch and its
 //! token buckets. A slow link makes a byte more expensive, because the kernel sends it in smaller pieces. Requests and
 //! messages are counted as the TCP segments with data on the connections that are open at the end, so several that
@@ -86,14 +88,14 @@ fn main() {
     };
     let crowds: [(&str, Crowd, &[Rival], usize); _] = [
         ("crowd-16", crowd(16, 50, 64, Case::AtOnce), &[UDPCAST], 3),
-        ("crowd-16-slow", crowd(16, 25, 64, Case::AtOnce), &[], 1),
-        ("crowd-32", crowd(32, 25, 64, Case::AtOnce), &[UDPCAST], 3),
-        ("crowd-64", crowd(64, 12, 64, Case::AtOnce), &[UDPCAST], 1),
+        ("crowd-16-slow", crowd(16, 6, 16, Case::AtOnce), &[], 1),
+        ("crowd-32", crowd(32, 6, 16, Case::AtOnce), &[UDPCAST], 3),
+        ("crowd-64", crowd(64, 3, 12, Case::AtOnce), &[UDPCAST], 1),
         ("gigabit-4", crowd(4, 1000, 1024, Case::AtOnce), &[Rival::Libtorrent], 1),
         ("single", crowd(1, 50, 64, Case::AtOnce), &[], 1),
         ("late-16", crowd(16, 50, 64, Case::HalfLate), &[UDPCAST], 1),
         ("straggler-16", crowd(16, 50, 64, Case::OneSlow), &[UDPCAST, Rival::Udpcast(Tuning::DropSlow)], 1),
-        ("loss-16", crowd(16, 50, 64, Case::Lossy), &[UDPCAST, Rival::Udpcast(Tuning::Fec)], 1),
+        ("loss-16", crowd(16, 12, 32, Case::Lossy), &[UDPCAST, Rival::Udpcast(Tuning::Fec)], 1),
         ("kill-16", crowd(16, 50, 64, Case::SeederKilled), &[], 1),
         ("both-16", crowd(16, 50, 64, Case::HalfLateAndSeederKilled), &[], 1),
     ];

@@ -62,7 +62,7 @@ pub(crate) fn run(arena: &Arena, mut tuning: Tuning) -> Figures {
             waiting.retain(|other| *other != number);
         }
     }
-    arena.figures(before, &took, busy.seconds())
+    arena.figures(before, &took, busy.finish())
 }
 
 /// Sends the file once to these hosts. Returns those that have received it, and when.

@@ -1,6 +1,6 @@
 //! Generates the configuration of a large site, for tests and for the benchmark `site`.
 //!
-//! The order of the sections, that of the names and that of the addresses all differ. The same size gives the same files.
+//! The order of the sections, that of the names and that of the addresses all differ. The same size and seed give the same files.
 
 use std::fs;
 use std::net::Ipv4Addr;
@@ -125,8 +125,12 @@ pub struct Site {
 
 impl Site {
     pub fn new(count: usize, fields: Fields) -> Self {
+        Self::from_seed(count, fields, 1)
+    }
+
+    pub fn from_seed(count: usize, fields: Fields, seed: u64) -> Self {
         assert!(count <= MAX_MACHINES, "a site has at most {MAX_MACHINES} machines");
-        let mut random = fastrand::Rng::with_seed(1);
+        let mut random = fastrand::Rng::with_seed(seed);
         let mut numbers: Vec<usize> = (0..count).collect();
         random.shuffle(&mut numbers);
         let mut machines = Vec::new();

@@ -9,7 +9,7 @@
 //! | `rate` | best rate of whole exchanges with less than 1 % lost, 5,000 clients, by broadcast; CPU of the server |
 //! | `shared` | the same, beside a program that leaves the server about a tenth of its processor: perfdhcp is far from its limit then |
 //! | `latency` | mean time to OFFER and ACK at about 500 exchanges a second |
-//! | `five` | five nodes at half of the rate that one reached: OFFERs per DISCOVER, addresses given twice, lost exchanges |
+//! | `five` | five nodes at a rate that leaves the cores a third idle: OFFERs per DISCOVER, addresses given twice, lost exchanges |
 //! | `killed` | five nodes, of which one is killed after its offer: retries of each client |
 //!
 //! perfdhcp needs more than one core, and may send less than the rate that is set. So all rates are counted: exchanges
@@ -62,11 +62,9 @@ fn main() {
     }
     let wanted = |name: &str| words.is_empty() || words.iter().any(|word| name.contains(word.as_str()));
     let field = Field::new();
-    let mut ours = 1000;
     table::header(&["", "bootfabric", "Kea, leases in memory", "dnsmasq, with a lease file"]);
-    if wanted("rate") || wanted("five") {
+    if wanted("rate") {
         let all = SERVERS.map(|kind| best("rate", &field, &field.start(kind)));
-        ours = all[0].rate as u32;
         table::row("most exchanges a second", &all.map(Best::text));
     }
     if wanted("shared") {
@@ -97,7 +95,7 @@ fn main() {
         table::row("perfdhcp with a server that only reflects", &[format!("{rate:.0} exchanges a second")]);
     }
     if wanted("five") {
-        five(ours / 2);
+        five();
     }
     if wanted("killed") {
         killed();
@@ -154,13 +152,15 @@ fn best(scenario: &str, field: &Field, server: &servers::Running) -> Best {
     best
 }
 
-fn five(rate: u32) {
+fn five() {
     let field = Field::new();
     let nodes = field.start_nodes(5);
     let capture = field.capture();
-    let run = perfdhcp(&field.client, rate, 5000, 8);
+    let busy = measure::BusyTime::start();
+    let run = perfdhcp(&field.client, STORM_RATE, 5000, 8);
+    let busy = busy.finish().percent;
     let tally = Tally::of(&capture, run.sent());
-    table::row("five nodes, at about half the rate of one", &[format!("{run}; {tally}")]);
+    table::row("five nodes", &[format!("{run}; {tally}; {busy:.0} % of the cores busy")]);
     drop(nodes);
 }
 

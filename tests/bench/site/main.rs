@@ -1,23 +1,24 @@
 //! Measures what a large site costs its operator and its machines, at two sizes and beside the last release.
 //!
 //! The site is that of `tests/kit/large_site.rs`. One of its machines runs the real agent, and [`others`]
-//! writes the states of the rest.
+//! writes the states of the rest. `steps.txt` has the commands and routes.
 //!
 //! The site is a private fabric with shuffled names, racks, BMCs, rails, variables, a secret, and a
 //! `slurm.conf` template that lists all machines. The changed line is the text of a file on every compute
-//! node, and starts no trial. CPU time and memory include child processes, and those of a command leave out
-//! the node. Bytes are Ethernet frames. Memory is the highest sum of resident memory.
+//! node, and starts no trial. CPU time and memory include child processes. The node's share of a command lasts until
+//! the node is idle again. Bytes are Ethernet frames. Memory is the highest sum of resident memory.
 //!
 //! The bystander is the real machine while it waits for the last turn of a rollout. The other states change
-//! at three boots a second, with four steps for each boot. `image rm` and `rollout start` run with these
-//! states. The last release refuses the full site, so the second table has a site without rails and the newer
+//! at three boots a second, with four steps for each boot.
+//! The last release refuses the full site, so the last table has a site without rails and the newer
 //! fields. The last release is a build for tests.
 //!
 //! `cargo bench --bench site` needs root, squashfs-tools and `/bin/busybox`. Environment:
 //!
 //! | variable | meaning | default |
 //! |---|---|---|
-//! | `MACHINES` | machines of the larger site; the smaller one has a tenth | 10000 |
+//! | `MACHINES` | machines of the larger site; the smaller one has 20, and 100 for the figures of a machine | 10000 |
+//! | `SEED` | decides the names and their order; judge a change with another one than you have tuned to | 1 |
 //! | `WINDOW` | seconds for which the bystander is measured | 15 |
 //! | `BOOTFABRIC_PROGRAM` | another program to measure | |
 //! | `BOOTFABRIC_RELEASED` | the program to compare with, as `tests/released/build.sh` prints it | no second table |
@@ -35,6 +36,7 @@ mod cost;
 mod measure;
 mod others;
 mod probe;
+mod steps;
 #[path = "../table.rs"]
 #[allow(dead_code, reason = "what only other benchmarks take")]
 mod table;
@@ -48,13 +50,11 @@ use testkit::large_site as site;
 use testkit::parts;
 
 use crate::booted::{program, setting};
-use crate::cluster::{Cluster, FILES, FIRST_NOTE};
+use crate::cluster::{Cluster, FILES};
 use crate::cost::Cost;
 use crate::others::Others;
 use crate::probe::Probe;
 use crate::site::{Fields, Site};
-
-const POLICY: &str = "name = 'ci'\nchanges = ['config']\ngroups = ['compute']\n";
 
 /// One figure of a run.
 struct Figure {
@@ -93,53 +93,41 @@ impl Figures {
 
 fn main() -> anyhow::Result<()> {
     let large = usize::try_from(setting("MACHINES", 10_000))?;
-    let small = large / 10;
-    ensure!(small >= 2, "MACHINES must be at least 20");
+    ensure!(large >= 100, "MACHINES must be at least 100");
     let program = program();
-    let of_small = all_steps(&program, small)?;
-    let header = ["all fields", &format!("{small} machines"), &format!("{large} machines")];
-    all_steps(&program, large)?.print_beside(&of_small, header);
+    let of_few = all_steps(&program, 20)?;
+    steps::print(&of_few, &all_steps(&program, large)?, [20, large]);
+
+    let of_small = of_machine(&program, 100, Fields::All)?;
+    let header = ["all fields", "100 machines", &format!("{large} machines")];
+    of_machine(&program, large, Fields::All)?.print_beside(&of_small, header);
 
     if let Some(released) = std::env::var_os("BOOTFABRIC_RELEASED") {
-        let of_released = compared_steps(&fs::canonicalize(released)?, large)?;
+        let of_released = of_machine(&fs::canonicalize(released)?, large, Fields::Fewer)?;
         let header = [&format!("fewer fields, {large} machines"), "the last release", "this program"];
-        compared_steps(&program, large)?.print_beside(&of_released, header);
+        of_machine(&program, large, Fields::Fewer)?.print_beside(&of_released, header);
     }
     Ok(())
 }
 
-/// Measures everything on a site with all fields.
-fn all_steps(program: &Path, machines: usize) -> anyhow::Result<Figures> {
-    eprintln!("{machines} machines with all fields");
-    let mut figures = Figures::default();
-    let cluster = Cluster::start(program, Site::new(machines, Fields::All))?;
-    fs::write(cluster.path("list.csv"), cluster.site.list())?;
-    figures.command("config import", &cluster, "config import list.csv")?;
-
-    cluster.write_site("changed");
-    figures.command("config check", &cluster, &format!("config check {FILES}"))?;
-    figures.command("config diff", &cluster, &format!("config diff {FILES}"))?;
-    change_line(&cluster, &mut figures)?;
-    figures.command("config undo", &cluster, "config undo --yes")?;
-    cluster.wait_for_note(FIRST_NOTE)?;
-
-    cluster.write_site("proposed");
-    fs::write(cluster.path("policy.toml"), POLICY)?;
-    cluster.propose("proposal")?;
-    figures.command("approve --policy", &cluster, "approve --policy policy.toml proposal")?;
-    cluster.wait_for_note("proposed")?;
-
-    let _others = watch_rollout(&cluster, &mut figures)?;
-    figures.command("image rm", &cluster, "image rm node@4")?;
-    figures.command("rollout start", &cluster, "rollout start node@3 --restart external --yes")?;
-    Ok(figures)
+fn site(machines: usize, fields: Fields) -> Site {
+    Site::from_seed(machines, fields, setting("SEED", 1))
 }
 
-/// Measures a changed line and a rollout, on a site that the last release accepts.
-fn compared_steps(program: &Path, machines: usize) -> anyhow::Result<Figures> {
-    eprintln!("{machines} machines with fewer fields, and {}", program.display());
+/// Measures all commands and routes on a site with all fields.
+fn all_steps(program: &Path, machines: usize) -> anyhow::Result<Vec<steps::Step>> {
+    eprintln!("all commands with {machines} machines");
+    let cluster = Cluster::start(program, site(machines, Fields::All))?;
+    fs::write(cluster.path("list.csv"), cluster.site.list())?;
+    fs::write(cluster.path("tool.ipxe"), "#!ipxe\n")?;
+    steps::run(&cluster)
+}
+
+/// Measures what a changed line and a rollout cost a machine.
+fn of_machine(program: &Path, machines: usize, fields: Fields) -> anyhow::Result<Figures> {
+    eprintln!("a machine among {machines}, with {}", program.display());
     let mut figures = Figures::default();
-    let cluster = Cluster::start(program, Site::new(machines, Fields::Fewer))?;
+    let cluster = Cluster::start(program, site(machines, fields))?;
     change_line(&cluster, &mut figures)?;
     watch_rollout(&cluster, &mut figures)?;
     Ok(figures)
@@ -159,12 +147,12 @@ fn change_line(cluster: &Cluster, figures: &mut Figures) -> anyhow::Result<()> {
 }
 
 /// Measures the machine while it waits for its turn, which is the last of a rollout.
-fn watch_rollout(cluster: &Cluster, figures: &mut Figures) -> anyhow::Result<Others> {
+fn watch_rollout(cluster: &Cluster, figures: &mut Figures) -> anyhow::Result<()> {
     let mut others = Others::join(cluster)?;
     let probe = Probe::start(&cluster.machine)?;
     others.reboot_for(Duration::from_secs(setting("WINDOW", 15)))?;
     let used = probe.finish();
     others.check_arrival(cluster)?;
     figures.add("a bystander during a rollout, % of a core", 100.0 * used.cpu / used.seconds, 1);
-    Ok(others)
+    Ok(())
 }

@@ -193,6 +193,27 @@ fn the_reference_of_json_has_every_command_that_prints_it() {
     assert_none(&names);
 }
 
+/// Returns the commands below `command` that have no further ones, each after `above`.
+fn leaves(above: &str, command: &clap::Command) -> Vec<String> {
+    let name = format!("{above} {}", command.get_name()).trim().to_owned();
+    let below = command.get_subcommands().filter(|below| !below.is_hide_set());
+    let names: Vec<String> = below.flat_map(|below| leaves(&name, below)).collect();
+    if names.is_empty() { vec![name] } else { names }
+}
+
+#[test]
+fn the_benchmark_has_every_command() {
+    let steps = fs::read_to_string(root().join("tests/bench/site/steps.txt")).unwrap();
+    let has = |line: &str, name: &str| match line.strip_prefix("- ").and_then(|rest| rest.split_once(':')) {
+        Some((words, _)) => format!("{name} ").starts_with(&format!("{words} ")),
+        None => !line.starts_with(['+', '#']) && format!("{line} ").contains(&format!("bootfabric {name} ")),
+    };
+    let mut names = leaves("", &bootfabric::cli::command().name(""));
+    assert!(names.contains(&"image cache ls".to_owned()), "{names:?}");
+    names.retain(|name| !steps.lines().any(|line| has(line, name)));
+    assert_none(&names);
+}
+
 #[test]
 fn bash_accepts_every_shell_block() {
     let mut mistakes = Vec::new();
