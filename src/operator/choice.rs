@@ -87,7 +87,8 @@ impl fmt::Display for Reason {
     }
 }
 
-type ImageBoots = HashMap<(Option<String>, Arch), Option<Boot>>;
+/// The possible boots by image, by the group of the deciding rollout, and by architecture.
+type KnownBoots = HashMap<(Option<String>, Option<String>, Arch), Vec<Boot>>;
 
 /// All that decides what machines boot. Ask one value about many machines: it looks at the steps of a rollout only once.
 #[derive(Debug, Clone)]
@@ -100,8 +101,8 @@ pub struct Chooser<'a> {
     orders: &'a Orders,
     /// Whether a machine without a name stands for an unknown one, instead of one that an operator has accepted.
     is_for_unknown: bool,
-    /// What each image of the configuration means for each architecture. Most machines have the same one.
-    of_image: RefCell<ImageBoots>,
+    /// Most machines boot the same.
+    known_boots: RefCell<KnownBoots>,
 }
 
 #[derive(Debug)]
@@ -131,7 +132,7 @@ impl<'a> Chooser<'a> {
             steps: &NO_STEPS,
             orders: &NO_ORDERS,
             is_for_unknown: false,
-            of_image: RefCell::default(),
+            known_boots: RefCell::default(),
         }
     }
 
@@ -206,18 +207,18 @@ impl<'a> Chooser<'a> {
     /// of a rollout that can still roll back, the old one first, and otherwise one. Empty if there is nothing to boot.
     #[must_use]
     pub fn possible_boots(&self, machine: Option<&str>, arch: Arch) -> Vec<Boot> {
-        let Some(known) = self.deciding_rollout(machine) else {
-            let mut known = self.of_image.borrow_mut();
-            let boot = known
-                .entry((self.image_of(machine).map(str::to_owned), arch))
-                .or_insert_with(|| self.configured(machine, arch).ok());
-            return Vec::from_iter(boot.clone());
+        let rollout = self.deciding_rollout(machine);
+        let find = || {
+            let Some(known) = rollout else { return Vec::from_iter(self.configured(machine, arch).ok()) };
+            let labels = known.rollout.versions();
+            let mut boots: Vec<Boot> =
+                labels.filter_map(|label| self.rolled_out(known, &label, machine, arch).ok()).collect();
+            boots.dedup_by_key(|boot| boot.release);
+            boots
         };
-        let labels = known.rollout.versions();
-        let mut boots: Vec<Boot> =
-            labels.filter_map(|label| self.rolled_out(known, &label, machine, arch).ok()).collect();
-        boots.dedup_by_key(|boot| boot.release);
-        boots
+        let key =
+            (self.image_of(machine).map(str::to_owned), rollout.map(|known| known.group.to_owned()), arch);
+        self.known_boots.borrow_mut().entry(key).or_insert_with(find).clone()
     }
 
     /// Returns the rollout that decides what a machine boots, with its group.

@@ -16,8 +16,11 @@ const NAME_DIGITS: usize = 16;
 pub(super) fn find(common: &FabricArgs, word: &str) -> anyhow::Result<(Item, String)> {
     let store = &common.read()?;
     // Images have names only where the fabric's key is known.
-    if let Ok(trust_root) = common.home().and_then(|home| home.trust_root())
-        && let Ok((version, _)) = versions::find(&Fabric::of(store.clone(), trust_root)?, word)
+    if let Ok(home) = common.home()
+        && let Ok(trust_root) = home.trust_root()
+        && let fabric =
+            (Fabric { cache: Some(home.cache(trust_root)), ..Fabric::of(store.clone(), trust_root)? })
+        && let Ok((version, _)) = versions::find(&fabric, word)
     {
         return Ok((Item::Object(version.id), word.replace(['@', '/'], "-")));
     }

@@ -3,7 +3,7 @@
 //! Each function names something that does change outside of them, or of which it cannot prove that it stays.
 //! [`of_others`] is about today's machines. [`of_sections`] and [`of_files`] also protect those that are added later.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::sync::Arc;
 
 use fabric::trust::ConfigurationFiles;
@@ -83,16 +83,28 @@ pub fn of_secrets(old: &Configuration, new: &Configuration) -> BTreeSet<String> 
 /// Returns the machines that get each of these `files`, and the sections that name it, by whatever field.
 fn users(configuration: &Configuration, files: &BTreeSet<String>) -> BTreeMap<String, BTreeSet<String>> {
     let mut users = BTreeMap::<_, BTreeSet<_>>::new();
-    let mut note = |layer: &SystemLayer, user: &str| {
-        for name in layer.copied_files().chain(layer.templates()).filter(|name| files.contains(*name)) {
+    let named = |layer: &SystemLayer| -> Vec<String> {
+        layer.copied_files().chain(layer.templates()).filter(|name| files.contains(*name)).cloned().collect()
+    };
+    let mut note = |names: &[String], user: &str| {
+        for name in names {
             users.entry(name.clone()).or_default().insert(user.to_owned());
         }
     };
+    let mut by_layers = HashMap::new();
     for machine in configuration.names().map(Some).chain([None]) {
-        note(&configuration.system_layer(machine, &Os::default()), machine.unwrap_or_default());
+        let layers = configuration.layers_of(machine).filter(|layer| layer.has_more_than_vars_and_network());
+        let layers: Vec<_> = layers.map(Arc::as_ptr).collect();
+        let names = by_layers
+            .entry(layers)
+            .or_insert_with(|| named(&configuration.system_layer(machine, &Os::default())));
+        note(names, machine.unwrap_or_default());
     }
     for (section, layer) in sections(configuration) {
-        note(layer, &format!("[{}]", section.path()));
+        let names = named(layer);
+        if !names.is_empty() {
+            note(&names, &format!("[{}]", section.path()));
+        }
     }
     users
 }
@@ -166,7 +178,12 @@ pub fn of_sections(
     active: &Configuration,
     groups: Option<&BTreeSet<String>>,
 ) -> anyhow::Result<Option<String>> {
-    let texts = [stored::merged(old)?, stored::merged(new)?];
+    let changed = |files: &ConfigurationFiles| {
+        let mut changed = files.clone();
+        changed.retain(|name, _| old.get(name) != new.get(name));
+        stored::merged(&changed)
+    };
+    let texts = [changed(old)?, changed(new)?];
     let [before, after] = texts.each_ref().map(split);
     for section in before.keys().chain(after.keys()) {
         let values = [before.get(section), after.get(section)];

@@ -45,6 +45,8 @@ pub struct MachineList {
     /// The addresses that DHCP must not give.
     #[serde(skip)]
     pub(super) taken: OnceLock<BTreeSet<Ipv4Addr>>,
+    #[serde(skip)]
+    pub(super) rendered: super::template::Rendered,
 }
 
 /// The system settings of a `[node]` section.

@@ -265,6 +265,13 @@ pub struct SystemQuery<'a> {
     pub os: &'a Os,
 }
 
+/// Does what `collect` does, which would add a copy of its sorting for each call to the program.
+fn map_of<V>(entries: impl Iterator<Item = (String, V)>) -> BTreeMap<String, V> {
+    let mut map = BTreeMap::new();
+    map.extend(entries);
+    map
+}
+
 /// The built-in settings by distribution.
 static BUILT_IN: LazyLock<BTreeMap<String, SystemLayer>> =
     LazyLock::new(|| super::file::systems(DISTRIBUTIONS));
@@ -302,20 +309,18 @@ impl Configuration {
             locale: layer.locale.map(|locale| locale.0),
             may_differ: may_differ(&layer.may_differ, &layer.unit_names),
             admin_group: layer.admin_group.map(|name| name.0),
-            users: present(layer.users).map(|(name, user)| (name.0, user)).collect(),
-            groups: present(layer.groups).map(|(name, group)| (name.0, group)).collect(),
+            users: map_of(present(layer.users).map(|(name, user)| (name.0, user))),
+            groups: map_of(present(layer.groups).map(|(name, group)| (name.0, group))),
             files,
-            units: present(layer.units)
-                .map(|(name, unit)| (renamed(&name, &layer.unit_names), unit))
-                .collect(),
-            mounts: present(layer.mounts).map(|(path, mount)| (path.0, mount)).collect(),
-            swap: present(layer.swap).map(|(what, options)| (what.0, options.0)).collect(),
+            units: map_of(present(layer.units).map(|(name, unit)| (renamed(&name, &layer.unit_names), unit))),
+            mounts: map_of(present(layer.mounts).map(|(path, mount)| (path.0, mount))),
+            swap: map_of(present(layer.swap).map(|(what, options)| (what.0, options.0))),
             scratch,
-            sysctl: present(layer.sysctl).map(|(name, value)| (name.0, value.0.0)).collect(),
-            modules: present(layer.modules).map(|(name, options)| (name.0, options.0.0)).collect(),
-            packages: present(layer.packages)
-                .filter_map(|(name, package)| Some((name.0, self.package(package)?)))
-                .collect(),
+            sysctl: map_of(present(layer.sysctl).map(|(name, value)| (name.0, value.0.0))),
+            modules: map_of(present(layer.modules).map(|(name, options)| (name.0, options.0.0))),
+            packages: map_of(
+                present(layer.packages).filter_map(|(name, package)| Some((name.0, self.package(package)?))),
+            ),
             syslog: layer.syslog.map(|collector| collector.0.trim_start_matches("tcp:").to_owned()),
             user_data: layer.user_data.map(|name| self.file_content(name.get_ref())),
             ports: self.ports,
@@ -331,7 +336,7 @@ impl Configuration {
     pub fn network(&self, machine: Option<&str>) -> Interfaces {
         let mut network = Entries::new();
         self.layers_of(machine).for_each(|layer| network.override_with(&layer.network));
-        present(network).map(|(name, interface)| (name.0, interface)).collect()
+        map_of(present(network).map(|(name, interface)| (name.0, interface)))
     }
 
     /// Returns what another program may change on a machine of any distribution.

@@ -30,8 +30,10 @@ mod variables;
 pub(super) mod worker;
 
 use std::cell::{Cell, RefCell};
+use std::collections::HashMap;
 use std::sync::Arc;
 
+use fabric::id::Hash;
 use serde::{Deserialize, Serialize};
 
 use super::system::{Os, SystemQuery};
@@ -87,7 +89,9 @@ impl<'a> Renderer<'a> {
 
     /// Whether templates read the same data here as with `other`.
     pub(crate) fn reads_same_as(&self, other: &Self) -> bool {
-        Cluster::of(self.configuration) == Cluster::of(other.configuration)
+        let [own, others] = [self.configuration, other.configuration];
+        let files = |side| Cluster::with_machines(side, Vec::new()).files;
+        files(own) == files(others) && own.has_same_data_as(others)
     }
 
     /// Renders the template `name` for one machine.
@@ -135,6 +139,9 @@ impl<'a> Renderer<'a> {
     }
 }
 
+/// The last output of each template that has read other machines, with the hash of its other inputs.
+pub(super) type Rendered = Arc<parking_lot::Mutex<HashMap<String, (Hash, Vec<u8>)>>>;
+
 /// Renders templates for one machine. Its worker gets the other machines only when a template reads them.
 pub(super) struct Templates {
     configuration: Arc<Configuration>,
@@ -158,6 +165,11 @@ impl Templates {
 
     /// Renders the file `name`.
     pub(super) fn render(&self, name: &str) -> Result<Vec<u8>, Problem> {
+        let rendered = &self.configuration.list.rendered;
+        let inputs = self.inputs(name);
+        if let Some((_, output)) = rendered.lock().get(name).filter(|(known, _)| *known == inputs) {
+            return Ok(output.clone());
+        }
         if !self.reads_others.get() {
             if let Some(output) = self.render_alone(name)? {
                 return Ok(output);
@@ -167,7 +179,25 @@ impl Templates {
         }
         let request =
             Request::Render { name: name.to_owned(), subject: self.subject.clone(), os: self.os.clone() };
-        self.ask(name, &request)
+        let output: Vec<u8> = self.ask(name, &request)?;
+        rendered.lock().insert(name.to_owned(), (inputs, output.clone()));
+        Ok(output)
+    }
+
+    /// Returns the hash of all that the template `name` can read besides the list of machines.
+    fn inputs(&self, name: &str) -> Hash {
+        let Configuration { files, secrets, unlisted_groups, .. } = &*self.configuration;
+        let reach = Reach::of(&self.configuration, [&name.to_owned()]);
+        let mut inputs = format!("{:?} {:?} {unlisted_groups:?}", self.subject, self.os);
+        for (file, content) in files.iter().filter(|(file, _)| reach.has(file)) {
+            inputs += &format!("{file:?} {} {}", Hash::of(content), secrets.contains(file));
+        }
+        for (group, name, value) in
+            self.configuration.common_vars().filter(|(_, name, _)| reach.variables.has(name))
+        {
+            inputs += &format!("{group:?} {name:?} {value:?}");
+        }
+        Hash::of(inputs.as_bytes())
     }
 
     /// Does the same without the other machines; `None` if the template reads them.

@@ -198,6 +198,7 @@ pub(super) fn plan_after(
         plan: Plan::default(),
         unreadable: Vec::new(),
         passwd: String::new(),
+        passwd_lines: BTreeMap::new(),
         group: String::new(),
         of_directory: BTreeSet::new(),
         lookups: BTreeMap::new(),
@@ -233,6 +234,8 @@ pub(super) struct Planner<'a> {
     unreadable: Vec<&'static str>,
     /// The users and groups that the system will have.
     passwd: String,
+    /// The first line of each user in `passwd`.
+    passwd_lines: BTreeMap<String, String>,
     group: String,
     /// The configured users who belong to a directory service.
     of_directory: BTreeSet<String>,

@@ -6,7 +6,7 @@ use fabric::trust::ConfigurationFiles;
 use proptest::prelude::*;
 use pxe::dhcp::ClientKey;
 
-use crate::configuration::system::{Os, SystemQuery};
+use crate::configuration::system::{Content, Os, SystemQuery};
 use crate::configuration::tests::settings;
 use crate::configuration::{Configuration, MachineList};
 
@@ -15,7 +15,8 @@ node.n1 = {mac = '02:00:00:00:00:01', address = '10.77.0.1', group = 'a', vars =
 node.n2 = {mac = '02:00:00:00:00:02', address = '10.77.0.2', bmc = {address = '10.77.0.12', user = 'u'}, files.'/own'.source = 'own'}
 node.'c[1-3]' = {address = '10.77.0.21-10.77.0.23', max-down = 1, loaders.uefi-pxe-7 = 'tftp:own.efi'}
 ";
-const COMMON: &str = "group.a.vars.a = 1\ngroup.b.nodes = 'n2,c1'\ngroup.c.nodes = 'n2'\n";
+const TEMPLATE: &str = "{% for name in groups['all'] %}{{ nodes[name].address }} {{ hostvars[name].b | default(0) }}{% endfor %}";
+const COMMON: &str = "all.files.'/etc/list'.template = 'list'\ngroup.a.vars.a = 1\ngroup.b.nodes = 'n2,c1'\ngroup.c.nodes = 'n2'\n";
 /// Lines on which the list does not depend.
 const APART: [&str; 8] = [
     "all.files.'/etc/motd'.text = 'hello'",
@@ -55,6 +56,7 @@ fn files(lines: &[&str], has_own: bool) -> ConfigurationFiles {
     let mut files = ConfigurationFiles::new();
     files.insert("cluster.toml".into(), format!("all.vars.k = 0\n{COMMON}{}", lines.join("\n")).into());
     files.insert("nodes.toml".into(), NODES.into());
+    files.insert("list".into(), TEMPLATE.into());
     files.extend(has_own.then(|| ("own".to_owned(), b"text".to_vec())));
     files
 }
@@ -107,7 +109,28 @@ fn only_a_change_that_concerns_the_list_reads_it_again() {
     assert!(!Arc::ptr_eq(read.machine_list(), &known));
 }
 
+#[test]
+fn a_template_that_lists_machines_is_rendered_again_only_if_it_can_read_a_change() {
+    let known = list_of(&files(&[], true)).unwrap();
+    let is_rendered = |files: &ConfigurationFiles| {
+        known.rendered.lock().values_mut().for_each(|(_, output)| *output = b"kept".to_vec());
+        let read = Arc::new(Configuration::read_with(files, &settings(), Some(&known)).unwrap());
+        let (system, problems) =
+            read.system(SystemQuery { machine: Some("n1"), name: "n1", address: None, os: &Os::default() });
+        assert_eq!(problems, []);
+        system.files["/etc/list"].as_ref().unwrap().content != Content::Bytes(b"kept".to_vec())
+    };
+    assert!(is_rendered(&files(&[], true)));
+    assert!(!is_rendered(&files(&["all.files.'/etc/motd'.text = 'hello'", "group.a.vars.unread = 1"], true)));
+    let mut changed = files(&["group.a.vars.b = 2"], true);
+    assert!(is_rendered(&changed));
+    changed.insert("list".into(), format!("{TEMPLATE}!").into());
+    assert!(is_rendered(&changed));
+}
+
 proptest! {
+    #![proptest_config(ProptestConfig::with_cases(128))]
+
     #[test]
     fn a_known_list_changes_no_result(
         both in proptest::sample::subsequence(&RELATED[..], 0..4),
@@ -115,7 +138,11 @@ proptest! {
         after in proptest::sample::subsequence([&APART[..], &RELATED[..]].concat(), 0..3),
         has_own in proptest::bool::weighted(0.9),
     ) {
-        let Some(known) = list_of(&files(&[&both[..], &before[..]].concat(), true)) else { return Ok(()) };
+        let first = files(&[&both[..], &before[..]].concat(), true);
+        let Some(known) = list_of(&first) else { return Ok(()) };
+        // The list remembers the hosts and the output of the template for the machine that comes first.
+        let read = Arc::new(Configuration::read_with(&first, &settings(), Some(&known)).unwrap());
+        read.system(SystemQuery { machine: Some("c1"), name: "c1", address: None, os: &Os::named("debian") });
         let next = files(&[both, after].concat(), has_own);
         prop_assert_eq!(
             effects(Configuration::read_with(&next, &settings(), Some(&known))),

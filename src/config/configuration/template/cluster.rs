@@ -131,11 +131,28 @@ impl Configuration {
     /// Whether templates read the same about all machines and groups in `other`. The files may differ.
     pub(crate) fn has_same_data_as(&self, other: &Self) -> bool {
         let data = |side| Cluster { files: BTreeMap::new(), ..Cluster::of(side) };
-        data(self) == data(other)
+        self.has_same_list_and_vars(other) || data(self) == data(other)
+    }
+
+    /// Whether that is so for a reason which takes no look at the machines.
+    fn has_same_list_and_vars(&self, other: &Self) -> bool {
+        self.has_same_list(other)
+            && self.unlisted_groups == other.unlisted_groups
+            && self.common_vars().eq(other.common_vars())
+    }
+
+    /// Returns the `vars` outside of the list of machines, each with its group. That is empty for `[all]`.
+    pub(super) fn common_vars(&self) -> impl Iterator<Item = (&str, &String, &toml::Value)> {
+        let groups = self.groups.iter().map(|(name, layer)| (name.as_str(), layer));
+        let layers = self.system.iter().map(|all| ("", all)).chain(groups);
+        layers.flat_map(|(group, layer)| layer.vars.iter().map(move |(name, value)| (group, name, value)))
     }
 
     /// Returns the entries of `vars` that differ in `other` for any machine; `None` if other data for templates differs.
     pub(crate) fn changed_variables(&self, other: &Self) -> Option<BTreeSet<String>> {
+        if self.has_same_list_and_vars(other) {
+            return Some(BTreeSet::new());
+        }
         let [old, new] = [self, other].map(Cluster::of);
         if old.groups != new.groups || old.hosts.len() != new.hosts.len() {
             return None;

@@ -85,6 +85,9 @@ impl Planner<'_> {
             }
         }
         self.passwd = joined(&self.lines(PASSWD, Some(passwd), lines.passwd, USERS), &other_users);
+        for line in self.passwd.lines().rev() {
+            self.passwd_lines.extend(accounts::key(line).map(|name| (name.to_owned(), line.to_owned())));
+        }
         self.group = joined(&self.lines(GROUP, Some(group), lines.group, GROUPS), &other_groups);
         if let Some(text) = self.plan.texts.last_mut() {
             lines.others.iter().for_each(|(group, others)| text.changed.disown(group, others));
@@ -209,7 +212,7 @@ impl Planner<'_> {
 
     /// Returns a user's home directory, and the default owner and mode of the user's files.
     pub(super) fn home_of_user(&self, name: &str) -> Option<(String, Owner)> {
-        let line = self.passwd.lines().find(|line| accounts::key(line) == Some(name))?;
+        let line = self.passwd_lines.get(name)?;
         let fields: Vec<&str> = line.split(':').collect();
         let &[_, _, uid, gid, _, home, ..] = fields.as_slice() else { return None };
         let home = home.trim_end_matches('/').to_owned();
