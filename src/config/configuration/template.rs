@@ -89,9 +89,9 @@ impl<'a> Renderer<'a> {
 
     /// Whether templates read the same data here as with `other`.
     pub(crate) fn reads_same_as(&self, other: &Self) -> bool {
-        let [own, others] = [self.configuration, other.configuration];
         let files = |side| Cluster::with_machines(side, Vec::new()).files;
-        files(own) == files(others) && own.has_same_data_as(others)
+        files(self.configuration) == files(other.configuration)
+            && self.configuration.has_same_data_as(other.configuration)
     }
 
     /// Renders the template `name` for one machine.
