@@ -23,7 +23,7 @@ const OWN_FILES: u64 = 50_000;
 const PACKED_PER_MILLE: u64 = 280;
 /// The default loaders together. They have 0.39 MB.
 const LOADERS: u64 = 500_000;
-/// The program of `make build`, before compression. It has 34.87 MB.
+/// The program of `make build`, before compression. It has 34.96 MB.
 const PROGRAM: u64 = 35_000_000;
 
 fn size(blob: &Value) -> anyhow::Result<u64> {
