@@ -3,7 +3,8 @@
 //! On a slow link one download fills it, and the first machine serves others while the second one still loads. Slow
 //! firmware on a fast link needs many. The window doubles while that raises the rate of all bytes sent, and halves while
 //! that does not lower it. A stalled client lowers the rate, so the window widens past it. A link that has shown itself
-//! to be fast keeps a wide window, because other traffic blurs the measurements.
+//! to be fast keeps a wide window, because other traffic blurs the measurements. On such a link the window quadruples
+//! while each download is as fast as before.
 //!
 //! A core: it takes the time and two byte counters.
 
@@ -132,11 +133,19 @@ impl Window {
             }
             Step::Rest { until, rate } if now < until && measured.paced > rate.paced / 2 => {}
             _ if self.width < clients.min(self.max) => {
+                let factor = if self.is_far_from_full(measured) { 4 } else { 2 };
                 self.step = Step::Wider { width: self.width, rate: measured };
-                self.width = (2 * self.width).min(clients).min(self.max);
+                self.width = (factor * self.width).min(clients).min(self.max);
             }
             _ => self.step = Step::Start,
         }
+    }
+
+    /// Whether the link is fast, and the wider window has not slowed down the single downloads by more than noise.
+    fn is_far_from_full(&self, measured: Sent) -> bool {
+        let Step::Wider { width, rate } = self.step else { return false };
+        let expected = rate.paced * self.width as u128 / width as u128;
+        expected >= FAST && measured.paced + expected / 8 >= expected
     }
 }
 
@@ -194,6 +203,13 @@ mod tests {
         let widths = Link::new().run(100, |width| width * 1000);
         assert_eq!(widths[..3], [1, 2, 4]);
         assert!(widths[3..].iter().all(|width| *width == 8), "{widths:?}");
+    }
+
+    #[test]
+    fn slow_clients_on_a_fast_link_quadruple_the_window() {
+        let mut link = Link { window: Window::new(20), ..Link::new() };
+        link.window.update(link.now, link.sent, 0);
+        assert_eq!(link.run(4, |width| width * 2_000_000), [1, 2, 8, 20]);
     }
 
     #[test]
