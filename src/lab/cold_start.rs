@@ -118,12 +118,12 @@ impl MassBoot {
     }
 
     /// Returns when the machines of a central server have their kernels, and their roots. They share its link evenly
-    /// and without loss, so all finish together.
+    /// and without loss, so all finish together, unless the firmware of the last one needs longer.
     fn central(&self) -> (u64, u64) {
-        let Self { scenario, machine, .. } = self;
+        let Self { scenario, machine, boots, .. } = self;
         let shared = |size: u64| time(size, content_rate(scenario)).saturating_mul(scenario.nodes.into());
-        let kernels =
-            machine.firmware + shared(machine.boot_size).max(time(machine.boot_size, machine.firmware_rate));
+        let last_alone = boots.last_request + time(machine.boot_size, machine.firmware_rate);
+        let kernels = last_alone.max(machine.firmware + shared(machine.boot_size));
         (kernels, kernels.saturating_add(machine.kernel).saturating_add(shared(scenario.size)))
     }
 }
@@ -276,5 +276,18 @@ mod tests {
         assert!(figures.ratio < 0.5 && figures.fabric.copies < 15.0, "{}", figures.table());
         assert!(figures.table().ends_with(FULL_LINKS));
         assert!(figures.plot().svg().contains("Simulated cold start of 40 machines"));
+    }
+
+    #[test]
+    fn on_fast_links_both_sides_wait_only_for_the_firmware_of_the_last_machine() {
+        for firmware_rate in [10_000_000, 62_500_000] {
+            let scenario = Scenario { degree: 4, ..Scenario::flash_crowd(100, 1, 3_125_000_000) };
+            let machine = Machine { firmware: 0, firmware_rate, boot_size: 24_000_000, kernel: 5 * SECOND };
+            let cold = MassBoot::new(scenario, machine);
+            let soonest = cold.boots.last_request + time(machine.boot_size, firmware_rate);
+            assert_eq!(cold.central().0, soonest);
+            let delay = cold.boots.last_kernel - soonest;
+            assert!(delay < SECOND / 5, "{delay} µs at {firmware_rate} bytes a second");
+        }
     }
 }

@@ -33,6 +33,8 @@ const LATENCIES: u64 = 4;
 pub(super) struct Boots {
     /// When each agent starts on its root, without [`Scenario::start`].
     pub(super) joins: Vec<u64>,
+    /// When the last machine asks for its first script.
+    pub(super) last_request: u64,
     /// When the last machine has kernel and first stage.
     pub(super) last_kernel: u64,
     /// Bytes of kernels and first stages that the origin sent.
@@ -125,6 +127,7 @@ pub(super) fn run(scenario: &Scenario, machine: Machine) -> Boots {
     crowd.serve(ORIGIN);
     for client in 1..=count {
         let delay = machine.firmware + crowd.draw() % SECOND;
+        crowd.boots.last_request = crowd.boots.last_request.max(delay);
         crowd.after(delay, Event::Script, client);
     }
     while let Some(Reverse((at, event, machine))) = crowd.events.pop() {
