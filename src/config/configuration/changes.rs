@@ -348,17 +348,25 @@ mod tests {
     }
 
     #[test]
-    fn a_variable_that_no_template_reads_changes_no_machine_of_a_large_site() {
-        let read = |value: u8| {
-            let text =
-                format!("all.files.'/t'.template = 't'\nnode.'n[1-2000]' = {{}}\nnode.n7.vars.x = {value}");
-            let mut files = one_text(&text);
-            let hosts = "{{ inventory_hostname }}{% for h in nodes %}{{ hostvars[h].inventory_hostname }}{% endfor %}";
-            files.insert("t".into(), hosts.into());
-            Configuration::read(&files, &Settings::default_for_bare_switch("test")).unwrap()
-        };
-        let [old, new] = [1, 2].map(read);
-        assert_eq!(find([&old, &new], old.names().map(Some).chain([None]), false), BTreeMap::new());
+    fn a_change_of_one_machine_in_a_large_site_changes_only_those_that_read_it() {
+        let hosts = "{{ inventory_hostname }}{% for h in nodes %}{{ hostvars[h].inventory_hostname }}{% endfor %}";
+        for (more, field, count) in [
+            ("", "vars.x", 0),
+            ("{{ x }}", "vars.x", 1),
+            ("{{ hostvars.n7.x }}", "vars.x", 2001),
+            ("", "rack", 0),
+            ("{{ nodes.n7.rack }}", "rack", 2001),
+        ] {
+            let read = |value: &str| {
+                let common = "all.files.'/t'.template = 't'\nall.vars.x = ''\nnode.'n[1-2000]' = {}";
+                let mut files = one_text(&format!("{common}\nnode.n7.{field} = '{value}'"));
+                files.insert("t".into(), format!("{hosts}{more}").into());
+                Configuration::read(&files, &Settings::default_for_bare_switch("test")).unwrap()
+            };
+            let [old, new] = ["a", "b"].map(read);
+            let causes = find([&old, &new], old.names().map(Some).chain([None]), false);
+            assert_eq!(causes.len(), count, "{more} {field}");
+        }
     }
 
     #[test]

@@ -15,7 +15,7 @@ pub(super) struct Comparer<'a> {
     sides: [&'a Configuration; 2],
     renderers: [Renderer<'a>; 2],
     changed_files: &'a BTreeSet<String>,
-    /// The entries of `vars` that differ; `None` if more than those does. That is found out when it is first needed.
+    /// The result of [`Configuration::changed_variables`], once it is needed.
     changed_variables: OnceCell<Option<BTreeSet<String>>>,
     is_thorough: bool,
 }
@@ -40,12 +40,15 @@ impl<'a> Comparer<'a> {
         let [old, new] = self.sides;
         let reach = Reach::of(old, [template]);
         let has_other_text = self.changed_files.iter().any(|file| reach.has(file));
-        let reads_same_data = || {
-            let changed = self.changed_variables.get_or_init(|| old.changed_variables(new));
-            changed.as_ref().is_some_and(|names| !names.iter().any(|name| reach.variables.has(name)))
-        };
-        if !has_other_text && reads_same_data() {
-            return Vec::new();
+        if !has_other_text
+            && let Some(names) = self.changed_variables.get_or_init(|| old.changed_variables(new))
+        {
+            if !names.iter().any(|name| reach.variables.has(name)) {
+                return Vec::new();
+            }
+            if !names.iter().any(|name| reach.variables.has_of_others(name)) {
+                machines.retain(|machine| !vars(old, *machine).eq(vars(new, *machine)));
+            }
         }
         let may_change_all =
             has_other_text || reach.reads_other_machines || reach.reads_groups && !has_same_groups(old, new);

@@ -148,7 +148,8 @@ impl Configuration {
         layers.flat_map(|(group, layer)| layer.vars.iter().map(move |(name, value)| (group, name, value)))
     }
 
-    /// Returns the entries of `vars` that differ in `other` for any machine; `None` if other data for templates differs.
+    /// Returns the entries of `vars`, and the fields `image` and `rack`, that differ in `other` for any machine.
+    /// `None` if other data for templates differs.
     pub(crate) fn changed_variables(&self, other: &Self) -> Option<BTreeSet<String>> {
         if self.has_same_list_and_vars(other) {
             return Some(BTreeSet::new());
@@ -160,9 +161,11 @@ impl Configuration {
         let mut changed = BTreeSet::new();
         let mut compared = HashSet::new();
         for (before, after) in old.hosts.iter().zip(&new.hosts).chain([(&old.stranger, &new.stranger)]) {
-            if before.facts() != after.facts() {
+            if before.subject != after.subject || before.groups != after.groups {
                 return None;
             }
+            changed.extend((before.image != after.image).then(|| "image".to_owned()));
+            changed.extend((before.rack != after.rack).then(|| "rack".to_owned()));
             if !compared.insert((&before.layers, &after.layers)) || old.vars_of(before).eq(new.vars_of(after))
             {
                 continue;
@@ -175,14 +178,6 @@ impl Configuration {
             }
         }
         Some(changed)
-    }
-}
-
-impl Host {
-    /// Returns all but its `vars`.
-    fn facts(&self) -> (&Subject, &[String], &Option<String>, &Option<String>) {
-        let Self { subject, groups, image, rack, layers: _ } = self;
-        (subject, groups, image, rack)
     }
 }
 

@@ -9,8 +9,10 @@ use minijinja::machinery::Token;
 /// The entries of `vars` that templates can read.
 #[derive(Debug, Default)]
 pub(crate) struct Variables {
-    /// Each word and each string in the templates.
-    named: BTreeSet<String>,
+    /// Each word in the templates that follows no dot.
+    words: BTreeSet<String>,
+    /// Each other word, and each string.
+    attributes: BTreeSet<String>,
     /// Whether a template computes a name, or takes the `vars` of a machine as a whole.
     reads_any: bool,
 }
@@ -22,14 +24,13 @@ impl Variables {
         let mut rest = tokens;
         while let Some((token, after)) = rest.split_first() {
             match token {
-                Token::Ident(word) | Token::Str(word) => drop(self.named.insert((*word).to_owned())),
-                Token::String(text) => drop(self.named.insert(text.to_string())),
+                Token::Ident(word) if !matches!(previous, Some(&Token::Dot)) => {
+                    self.words.insert((*word).to_owned());
+                    self.reads_any |= !names_its_value(word, previous, after);
+                }
+                Token::Ident(word) | Token::Str(word) => drop(self.attributes.insert((*word).to_owned())),
+                Token::String(text) => drop(self.attributes.insert(text.to_string())),
                 _ => {}
-            }
-            if let Token::Ident(word) = token
-                && !matches!(previous, Some(&Token::Dot))
-            {
-                self.reads_any |= !names_its_value(word, previous, after);
             }
             previous = Some(token);
             rest = after;
@@ -38,7 +39,12 @@ impl Variables {
 
     /// Whether they can read the entry `name`.
     pub(crate) fn has(&self, name: &str) -> bool {
-        self.reads_any || self.named.contains(name)
+        self.has_of_others(name) || self.words.contains(name)
+    }
+
+    /// Whether they can read the entry `name` of another machine than the one that they are rendered for.
+    pub(crate) fn has_of_others(&self, name: &str) -> bool {
+        self.reads_any || self.attributes.contains(name)
     }
 }
 
