@@ -354,7 +354,7 @@ mod tests {
             ("", "vars.x", 0),
             ("{{ x }}", "vars.x", 1),
             ("{{ hostvars.n7.x }}", "vars.x", 2001),
-            ("", "rack", 0),
+            ("", "rack", 1),
             ("{{ nodes.n7.rack }}", "rack", 2001),
         ] {
             let read = |value: &str| {
