@@ -111,8 +111,15 @@ fn changed_lines<'a>(old: &'a str, new: &'a str) -> Vec<(char, &'a str)> {
 
 /// Prints which machines a change reaches.
 fn reach(difference: &Difference, mut to: impl Write) -> anyhow::Result<()> {
-    let Difference { fields, boots_others, hosts, machines, reboot, .. } = difference;
-    if machines.is_empty() {
+    let Difference { fields, boots_others, hosts, machines, unrendered, reboot, .. } = difference;
+    if !unrendered.is_empty() {
+        writeln!(to, "up to {} machines change: {}", machines.len(), names(machines))?;
+        writeln!(
+            to,
+            "{} of them may stay as they are: a template is too slow to render for each",
+            unrendered.len()
+        )?;
+    } else if machines.is_empty() {
         writeln!(to, "0 machines change")?;
     } else if machines.len() == 1 {
         writeln!(to, "1 machine changes: {}", names(machines))?;
@@ -221,6 +228,18 @@ mod tests {
         let mut text = Vec::new();
         super::difference(&difference, &mut text).unwrap();
         assert_eq!(String::from_utf8(text).unwrap(), "~ motd\n0 machines change\n");
+    }
+
+    #[test]
+    fn machines_that_were_not_rendered_are_not_said_to_change() {
+        let file = FileChange { name: "hosts.j2".into(), old: true, new: true };
+        let machines = ["n1", "n2", "n3"].map(str::to_owned).to_vec();
+        let unrendered = machines[1..].to_vec();
+        let difference = Difference { files: vec![file], machines, unrendered, ..Difference::default() };
+        let mut text = Vec::new();
+        super::difference(&difference, &mut text).unwrap();
+        let text = String::from_utf8(text).unwrap();
+        assert!(text.contains("\nup to 3 machines change: n[1-3]\n2 of them may stay as they are"), "{text}");
     }
 
     #[test]

@@ -35,6 +35,8 @@ pub(super) enum Cause {
     Distribution,
     File(String),
     Template(String),
+    /// This template can read the change, and is too costly to render for each machine.
+    Unrendered(String),
     /// Only what DHCP answers it, such as its loader. The running system stays as it is.
     Dhcp,
 }
@@ -58,7 +60,9 @@ impl Cause {
                 format!("the settings for all machines of a distribution, which {name} may have")
             }
             Self::File(file) => format!("the file {file} of {name}"),
-            Self::Template(file) => format!("the output of the template {file} for {name}"),
+            Self::Template(file) | Self::Unrendered(file) => {
+                format!("the output of the template {file} for {name}")
+            }
             Self::Dhcp => format!("the loaders, the lease or the DHCP options of {name}"),
         }
     }
@@ -66,7 +70,7 @@ impl Cause {
 
 /// Returns those of the `machines` that change from `old` to `new`.
 ///
-/// Unless `is_thorough`, a costly template counts as changed for the machines that its budget does not reach.
+/// Unless `is_thorough`, the machines beyond the budget of a costly template get [`Cause::Unrendered`].
 pub(super) fn find<'a>(
     [old, new]: [&Configuration; 2],
     machines: impl IntoIterator<Item = Name<'a>>,
@@ -100,9 +104,7 @@ pub(super) fn find<'a>(
     let mut comparer = templates::Comparer::new([old, new], &pair.changed_files, is_thorough);
     for (template, mut machines) in users {
         machines.retain(|machine| !causes.contains_key(machine));
-        for machine in comparer.changed(&template, machines) {
-            causes.insert(machine, Cause::Template(template.clone()));
-        }
+        causes.extend(comparer.changed(&template, machines));
     }
     for machine in with_other_answers {
         causes.entry(machine).or_insert(Cause::Dhcp);
@@ -349,13 +351,17 @@ mod tests {
 
     #[test]
     fn a_change_of_one_machine_in_a_large_site_changes_only_those_that_read_it() {
-        let hosts = "{{ inventory_hostname }}{% for h in nodes %}{{ hostvars[h].inventory_hostname }}{% endfor %}";
+        let hosts =
+            "{{ inventory_hostname }}{% for h in nodes %}{{ hostvars[h].inventory_hostname }}{% endfor %}";
         for (more, field, count) in [
             ("", "vars.x", 0),
             ("{{ x }}", "vars.x", 1),
             ("{{ hostvars.n7.x }}", "vars.x", 2001),
             ("", "rack", 1),
             ("{{ nodes.n7.rack }}", "rack", 2001),
+            ("{{ groups.all[0] }} {{ groups['all'] | length }}", "group", 1),
+            ("{{ groups.a | default([]) | length }}", "group", 2001),
+            ("{{ hostvars.n7.group_names }}", "group", 2001),
         ] {
             let read = |value: &str| {
                 let common = "all.files.'/t'.template = 't'\nall.vars.x = ''\nnode.'n[1-2000]' = {}";
@@ -366,6 +372,8 @@ mod tests {
             let [old, new] = ["a", "b"].map(read);
             let causes = find([&old, &new], old.names().map(Some).chain([None]), false);
             assert_eq!(causes.len(), count, "{more} {field}");
+            let has_gaps = causes.values().any(|cause| matches!(cause, Cause::Unrendered(_)));
+            assert_eq!(has_gaps, count > 1, "{more} {field}");
         }
     }
 

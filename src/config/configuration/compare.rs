@@ -27,6 +27,9 @@ pub struct Difference {
     pub hosts: bool,
     /// The listed machines that are affected.
     pub machines: Vec<String>,
+    /// Those of them that may stay as they are. They have a template that is too slow to render for each.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub unrendered: Vec<String>,
     /// The affected machines that need a reboot.
     pub reboot: Vec<String>,
     /// The affected machines that only get other answers from DHCP. `None` stands for unlisted machines.
@@ -113,6 +116,8 @@ pub fn of_machines(old: &Configuration, new: &Configuration) -> Difference {
             difference.reboot.extend(name);
         } else if cause == Cause::Dhcp {
             difference.only_dhcp.insert(name);
+        } else if matches!(cause, Cause::Unrendered(_)) {
+            difference.unrendered.extend(name);
         }
     }
     difference

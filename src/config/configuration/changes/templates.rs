@@ -4,7 +4,7 @@ use std::cell::OnceCell;
 use std::collections::BTreeSet;
 
 use crate::configuration::Configuration;
-use crate::configuration::changes::Name;
+use crate::configuration::changes::{Cause, Name};
 use crate::configuration::system::Os;
 use crate::configuration::template::{Output, Reach, Renderer, Subject};
 
@@ -36,7 +36,11 @@ impl<'a> Comparer<'a> {
     }
 
     /// Returns those of the `machines` for which `template` has another output, or may have.
-    pub(super) fn changed<'b>(&mut self, template: &String, mut machines: Vec<Name<'b>>) -> Vec<Name<'b>> {
+    pub(super) fn changed<'b>(
+        &mut self,
+        template: &String,
+        mut machines: Vec<Name<'b>>,
+    ) -> Vec<(Name<'b>, Cause)> {
         let [old, new] = self.sides;
         let reach = Reach::of(old, [template]);
         let has_other_text = self.changed_files.iter().any(|file| reach.has(file));
@@ -60,15 +64,16 @@ impl<'a> Comparer<'a> {
             let [before, after] = self.outputs(template, &machines, &os);
             let mut undecided = Vec::new();
             for (machine, (before, after)) in machines.into_iter().zip(before.into_iter().zip(after)) {
-                let same = before.zip(after).filter(|(before, after)| before.hash == after.hash);
-                let Some((before, after)) = same else {
-                    changed.push(machine);
+                let Some((before, after)) = before.zip(after) else {
+                    changed.push((machine, Cause::Unrendered(template.clone())));
                     continue;
                 };
                 // The real machine may take another branch than the one that was rendered.
                 let is_guess = is_assumed(old, machine, before) || is_assumed(new, machine, after);
-                if is_guess && (may_change_all || !vars(old, machine).eq(vars(new, machine))) {
-                    changed.push(machine);
+                if before.hash != after.hash
+                    || is_guess && (may_change_all || !vars(old, machine).eq(vars(new, machine)))
+                {
+                    changed.push((machine, Cause::Template(template.clone())));
                 } else if before.reads_os || after.reads_os {
                     undecided.push(machine);
                 }

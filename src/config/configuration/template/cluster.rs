@@ -148,22 +148,24 @@ impl Configuration {
         layers.flat_map(|(group, layer)| layer.vars.iter().map(move |(name, value)| (group, name, value)))
     }
 
-    /// Returns the entries of `vars`, and the fields `image` and `rack`, that differ in `other` for any machine.
-    /// `None` if other data for templates differs.
+    /// Returns the entries of `vars`, and the other fields, that differ in `other` for any machine.
+    /// `None` if the list of machines, or a name or an address in it, differs.
     pub(crate) fn changed_variables(&self, other: &Self) -> Option<BTreeSet<String>> {
         if self.has_same_list_and_vars(other) {
             return Some(BTreeSet::new());
         }
         let [old, new] = [self, other].map(Cluster::of);
-        if old.groups != new.groups || old.hosts.len() != new.hosts.len() {
+        if old.hosts.len() != new.hosts.len() {
             return None;
         }
+        let mut has_other_groups = old.groups != new.groups;
         let mut changed = BTreeSet::new();
         let mut compared = HashSet::new();
         for (before, after) in old.hosts.iter().zip(&new.hosts).chain([(&old.stranger, &new.stranger)]) {
-            if before.subject != after.subject || before.groups != after.groups {
+            if before.subject != after.subject {
                 return None;
             }
+            has_other_groups |= before.groups != after.groups;
             changed.extend((before.image != after.image).then(|| "image".to_owned()));
             changed.extend((before.rack != after.rack).then(|| "rack".to_owned()));
             if !compared.insert((&before.layers, &after.layers)) || old.vars_of(before).eq(new.vars_of(after))
@@ -176,6 +178,13 @@ impl Configuration {
                     changed.insert(name.clone());
                 }
             }
+        }
+        if has_other_groups {
+            // A group of that name replaces the list of all machines.
+            if self.group_names().contains("all") || other.group_names().contains("all") {
+                return None;
+            }
+            changed.extend(["groups", "group_names"].map(str::to_owned));
         }
         Some(changed)
     }

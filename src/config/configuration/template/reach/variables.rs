@@ -11,7 +11,7 @@ use minijinja::machinery::Token;
 pub(crate) struct Variables {
     /// Each word in the templates that follows no dot.
     words: BTreeSet<String>,
-    /// Each other word, and each string.
+    /// Each other word, each string, and the variables that show who is in a group.
     attributes: BTreeSet<String>,
     /// Whether a template computes a name, or takes the `vars` of a machine as a whole.
     reads_any: bool,
@@ -24,6 +24,12 @@ impl Variables {
         let mut rest = tokens;
         while let Some((token, after)) = rest.split_first() {
             match token {
+                Token::Ident("groups")
+                    if !matches!(previous, Some(&Token::Dot))
+                        && matches!(attribute(after), Some(("all", _))) => {}
+                Token::Ident(word @ ("groups" | "group_names")) => {
+                    drop(self.attributes.insert((*word).to_owned()))
+                }
                 Token::Ident(word) if !matches!(previous, Some(&Token::Dot)) => {
                     self.words.insert((*word).to_owned());
                     self.reads_any |= !names_its_value(word, previous, after);
