@@ -23,14 +23,10 @@ impl Variables {
         let mut previous = None;
         let mut rest = tokens;
         while let Some((token, after)) = rest.split_first() {
+            let follows_dot = matches!(previous, Some(&Token::Dot));
             match token {
-                Token::Ident("groups")
-                    if !matches!(previous, Some(&Token::Dot))
-                        && matches!(attribute(after), Some(("all", _))) => {}
-                Token::Ident(word @ ("groups" | "group_names")) => {
-                    drop(self.attributes.insert((*word).to_owned()))
-                }
-                Token::Ident(word) if !matches!(previous, Some(&Token::Dot)) => {
+                Token::Ident("groups") if !follows_dot && matches!(attribute(after), Some(("all", _))) => {}
+                Token::Ident(word) if !follows_dot && !matches!(*word, "groups" | "group_names") => {
                     self.words.insert((*word).to_owned());
                     self.reads_any |= !names_its_value(word, previous, after);
                 }
