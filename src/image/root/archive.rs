@@ -7,6 +7,7 @@ use std::fs::File;
 use std::io::{self, BufReader, Read, Seek, Write};
 use std::path::{Path, PathBuf};
 use std::sync::OnceLock;
+use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::SystemTime;
 
 use anyhow::{Context, ensure};
@@ -30,7 +31,7 @@ pub(super) struct ArchiveFile {
     /// The hash of its content, once all of that was read.
     hash: OnceLock<blake3::Hash>,
     /// All of its content, if a pass has kept that.
-    unpacked: OnceLock<File>,
+    unpacked: OnceLock<Spool>,
 }
 
 fn stamp(file: &File) -> io::Result<(u64, SystemTime)> {
@@ -56,14 +57,17 @@ impl ArchiveFile {
     /// Begins to read it. The earlier reader must have been dropped, because they share a position.
     pub(super) fn read(&self) -> anyhow::Result<Archive<'_>> {
         let open = || {
-            let mut file = self.unpacked.get().unwrap_or(&self.file).try_clone()?;
+            let mut file = self.unpacked.get().map_or(&self.file, |spool| &spool.file).try_clone()?;
             file.rewind()?;
             if self.unpacked.get().is_some() { Ok(Unpacked::Plain(file)) } else { Unpacked::rest_of(file) }
         };
         let content = open().with_context(|| self.unreadable())?;
         let is_slow = matches!(content, Unpacked::Program(..)) && self.hash.get().is_none();
-        let hashed =
-            Hashed { content, hasher: blake3::Hasher::new(), spool: is_slow.then(Spool::new).flatten() };
+        let hashed = Hashed {
+            content,
+            hasher: blake3::Hasher::new(),
+            spool: is_slow.then(|| Spool::new(&SPOOLED)).flatten(),
+        };
         let reader = TarReader::new(BufReader::with_capacity(PIECE, hashed)).ignoring(rules::is_login_record);
         Ok(Archive { file: self, reader, count: 0 })
     }
@@ -84,24 +88,40 @@ impl ArchiveFile {
     }
 }
 
-/// A temporary file, and how many more bytes it may take.
+/// The bytes in all spools of this process. A container image has a spool for each layer.
+static SPOOLED: AtomicU64 = AtomicU64::new(0);
+
+/// A temporary file with unpacked content.
+#[derive(Debug)]
 struct Spool {
     file: File,
-    room: u64,
+    length: u64,
+    /// The bytes in this spool and in the others, and their limit.
+    total: &'static AtomicU64,
+    limit: u64,
 }
 
 impl Spool {
-    /// Returns one that takes a quarter of the free space at most: the directory may be in memory.
-    fn new() -> Option<Self> {
+    /// Returns one that takes, with the others, a quarter of the space at most: the directory may be in memory.
+    fn new(total: &'static AtomicU64) -> Option<Self> {
         let file = tempfile::tempfile().ok()?;
         let space = nix::sys::statvfs::fstatvfs(&file).ok()?;
-        Some(Self { file, room: space.blocks_available().saturating_mul(space.fragment_size()) / 4 })
+        let free = space.blocks_available().saturating_mul(space.fragment_size());
+        Some(Self { file, length: 0, total, limit: free.saturating_add(total.load(Ordering::Relaxed)) / 4 })
     }
 
     /// Appends `bytes`; `None` if they do not fit.
     fn with(mut self, bytes: &[u8]) -> Option<Self> {
-        self.room = self.room.checked_sub(bytes.len() as u64)?;
-        self.file.write_all(bytes).ok().map(|()| self)
+        let length = bytes.len() as u64;
+        self.length += length;
+        let fits = self.total.fetch_add(length, Ordering::Relaxed) + length <= self.limit;
+        (fits && self.file.write_all(bytes).is_ok()).then_some(self)
+    }
+}
+
+impl Drop for Spool {
+    fn drop(&mut self) {
+        self.total.fetch_sub(self.length, Ordering::Relaxed);
     }
 }
 
@@ -151,8 +171,27 @@ impl Archive<'_> {
         let hash = hasher.finalize();
         ensure!(*file.hash.get_or_init(|| hash) == hash, changed(&file.path));
         if let Some(spool) = spool {
-            file.unpacked.get_or_init(|| spool.file);
+            file.unpacked.get_or_init(|| spool);
         }
         Ok(())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn spools_share_their_limit_and_give_back_what_they_took() {
+        static TOTAL: AtomicU64 = AtomicU64::new(0);
+        let spool = |length| {
+            let mut spool = Spool::new(&TOTAL).unwrap();
+            spool.limit = 100;
+            spool.with(&vec![0; length])
+        };
+        let first = spool(60);
+        assert!(first.is_some() && spool(60).is_none() && spool(40).is_some());
+        drop(first);
+        assert!(spool(100).is_some());
     }
 }
