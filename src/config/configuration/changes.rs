@@ -70,11 +70,11 @@ impl Cause {
 
 /// Returns those of the `machines` that change from `old` to `new`.
 ///
-/// Unless `is_thorough`, the machines beyond the budget of a costly template get [`Cause::Unrendered`].
+/// The machines for which a template is not rendered within a `budget` of steps get [`Cause::Unrendered`].
 pub(super) fn find<'a>(
     [old, new]: [&Configuration; 2],
     machines: impl IntoIterator<Item = Name<'a>>,
-    is_thorough: bool,
+    budget: u64,
 ) -> BTreeMap<Name<'a>, Cause> {
     let mut pair = Pair::new(old, new);
     let mut causes = BTreeMap::new();
@@ -101,7 +101,7 @@ pub(super) fn find<'a>(
             with_other_answers.push(machine);
         }
     }
-    let mut comparer = templates::Comparer::new([old, new], &pair.changed_files, is_thorough);
+    let mut comparer = templates::Comparer::new([old, new], &pair.changed_files, budget);
     for (template, mut machines) in users {
         machines.retain(|machine| !causes.contains_key(machine));
         causes.extend(comparer.changed(&template, machines));
@@ -299,7 +299,7 @@ mod tests {
             }
             Configuration::read(&files, &Settings::default_for_bare_switch("test")).unwrap()
         };
-        let causes = find([&read(from), &read(to)], [Some("d1"), Some("g1"), None], false);
+        let causes = find([&read(from), &read(to)], [Some("d1"), Some("g1"), None], u64::MAX);
         causes.keys().map(|machine| machine.unwrap_or("-")).collect::<Vec<_>>().join(" ")
     }
 
@@ -338,6 +338,7 @@ mod tests {
             "nodes['g1']['vars'] | tojson",
             "nodes.g1['v' ~ 'ars'] | tojson",
             "nodes.g1.vars.values() | list",
+            "(nodes.g1.vars.values)() | list",
             "nodes.g1.vars['\\x78']",
         ] {
             assert_eq!(
@@ -370,7 +371,7 @@ mod tests {
                 Configuration::read(&files, &Settings::default_for_bare_switch("test")).unwrap()
             };
             let [old, new] = ["a", "b"].map(read);
-            let causes = find([&old, &new], old.names().map(Some).chain([None]), false);
+            let causes = find([&old, &new], old.names().map(Some).chain([None]), 100_000);
             assert_eq!(causes.len(), count, "{more} {field}");
             let has_gaps = causes.values().any(|cause| matches!(cause, Cause::Unrendered(_)));
             assert_eq!(has_gaps, count > 1, "{more} {field}");

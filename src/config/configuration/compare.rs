@@ -11,6 +11,10 @@ use super::text::{Texts, is_text};
 use crate::configuration::changes::{self, Cause};
 use crate::configuration::{Configuration, excerpt};
 
+/// Steps for one template on one side: about a second, or a list of 1,500 machines for each of them. The work for such a
+/// list grows with the square of the machines, and would take minutes for 10,000.
+const TEMPLATE_STEPS: u64 = 30_000_000;
+
 /// The difference between two configurations.
 #[derive(Debug, Clone, Default, PartialEq, Serialize)]
 pub struct Difference {
@@ -107,7 +111,7 @@ pub fn of_machines(old: &Configuration, new: &Configuration) -> Difference {
     let all = [None].into_iter().chain(names.into_iter().map(Some));
     let allows_strangers = old.allows_strangers() || new.allows_strangers();
     let mut difference = Difference::default();
-    for (machine, cause) in changes::find([old, new], all, false) {
+    for (machine, cause) in changes::find([old, new], all, TEMPLATE_STEPS) {
         let name = machine.map(str::to_owned);
         difference.others |= name.is_none();
         difference.boots_others |= name.is_none() && allows_strangers;

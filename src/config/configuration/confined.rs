@@ -111,7 +111,7 @@ fn users(configuration: &Configuration, files: &BTreeSet<String>) -> BTreeMap<St
 
 /// Names a change for one of the `others`, of which `None` stands for unlisted machines.
 pub fn of_others(old: &Configuration, new: &Configuration, others: &[Option<&str>]) -> Option<String> {
-    let causes = changes::find([old, new], others.iter().copied(), true);
+    let causes = changes::find([old, new], others.iter().copied(), u64::MAX);
     others.iter().find_map(|machine| Some(causes.get(machine)?.describe(*machine)))
 }
 

@@ -113,7 +113,7 @@ impl<'a> Renderer<'a> {
         self.ask(name, &Request::Try { name: name.to_owned(), subjects, os: os.into(), is_thorough })
     }
 
-    /// Hashes the output of the template `name` for each of the `subjects`. Unless `is_thorough`, a costly one has gaps.
+    /// Hashes the output of the template `name` for each of the `subjects`. Beyond a `budget` of steps it leaves gaps.
     ///
     /// # Errors
     /// If the template exceeds a limit.
@@ -122,9 +122,9 @@ impl<'a> Renderer<'a> {
         name: &str,
         subjects: Vec<Subject>,
         os: &Os,
-        is_thorough: bool,
+        budget: u64,
     ) -> Result<Vec<Option<Output>>, Problem> {
-        self.ask(name, &Request::Outputs { name: name.to_owned(), subjects, os: os.into(), is_thorough })
+        self.ask(name, &Request::Outputs { name: name.to_owned(), subjects, os: os.into(), budget })
     }
 
     fn ask<T: serde::de::DeserializeOwned>(&mut self, name: &str, request: &Request) -> Result<T, Problem> {

@@ -17,21 +17,21 @@ pub(super) struct Comparer<'a> {
     changed_files: &'a BTreeSet<String>,
     /// The result of [`Configuration::changed_variables`], once it is needed.
     changed_variables: OnceCell<Option<BTreeSet<String>>>,
-    is_thorough: bool,
+    budget: u64,
 }
 
 impl<'a> Comparer<'a> {
     pub(super) fn new(
         sides: [&'a Configuration; 2],
         changed_files: &'a BTreeSet<String>,
-        is_thorough: bool,
+        budget: u64,
     ) -> Self {
         Self {
             sides,
             renderers: sides.map(Renderer::for_checks),
             changed_files,
             changed_variables: OnceCell::new(),
-            is_thorough,
+            budget,
         }
     }
 
@@ -94,8 +94,7 @@ impl<'a> Comparer<'a> {
                 let fixed = side.addresses_of(machine.unwrap_or_default()).first().copied();
                 Subject::of(side, *machine, machine.unwrap_or("unlisted"), fixed.or(leased))
             };
-            let outputs =
-                renderer.outputs(template, machines.iter().map(subject).collect(), os, self.is_thorough);
+            let outputs = renderer.outputs(template, machines.iter().map(subject).collect(), os, self.budget);
             outputs.unwrap_or_else(|_| vec![None; machines.len()])
         })
     }

@@ -6,7 +6,7 @@ use serde::{Deserialize, Serialize};
 use crate::configuration::Problem;
 use crate::configuration::template::cluster::{Distribution, Subject};
 use crate::configuration::template::engine::Engine;
-use crate::configuration::template::trial::{BUDGET, ByInputs, FAILURE};
+use crate::configuration::template::trial::{ByInputs, FAILURE};
 use crate::configuration::template::variables::Input;
 
 /// The result of a template for one machine.
@@ -24,7 +24,7 @@ pub(crate) struct Output {
 
 /// Returns the output of the template `name` for each of the `subjects`. Calls `before` ahead of each rendering.
 ///
-/// Unless `is_thorough`, it stops rendering when the budget is spent. Machines with new inputs then get `None`.
+/// It stops rendering when the `budget` of steps is spent. Machines with new inputs then get `None`.
 ///
 /// # Errors
 /// If the template exceeds a limit.
@@ -33,7 +33,7 @@ pub(super) fn run(
     name: &str,
     subjects: Vec<Subject>,
     os: &Distribution,
-    is_thorough: bool,
+    budget: u64,
     before: impl Fn(),
 ) -> Result<Vec<Option<Output>>, Problem> {
     let mut known = ByInputs::new();
@@ -42,7 +42,7 @@ pub(super) fn run(
     for subject in subjects {
         let view = engine.view(subject, os);
         let found = known.get(&view);
-        if found.is_some() || !is_thorough && spent > BUDGET {
+        if found.is_some() || spent > budget {
             outputs.push(found);
             continue;
         }
@@ -93,7 +93,7 @@ mod tests {
             let renderings = Cell::new(0);
             let count = || renderings.set(renderings.get() + 1);
             let outputs =
-                run(&mut engine, "t", subjects.collect(), &(&Os::default()).into(), false, count).unwrap();
+                run(&mut engine, "t", subjects.collect(), &(&Os::default()).into(), u64::MAX, count).unwrap();
             assert_eq!((outputs.iter().flatten().count(), renderings.get()), (100, expected), "{template}");
         }
     }

@@ -17,7 +17,7 @@ use super::variables::{Input, View};
 use crate::configuration::Problem;
 
 /// Steps after which only new shapes are rendered: a tenth of a second, or a short template for all machines.
-pub(super) const BUDGET: u64 = 3_000_000;
+const BUDGET: u64 = 3_000_000;
 /// What a failure costs. The engine does not report its steps.
 pub(super) const FAILURE: u64 = BUDGET / 100;
 

@@ -55,7 +55,7 @@ pub(super) enum Request {
     /// Answered with a [`TestRendering`](super::TestRendering).
     Try { name: String, subjects: Vec<Subject>, os: Distribution, is_thorough: bool },
     /// Answered with an optional [`Output`](super::Output) for each subject.
-    Outputs { name: String, subjects: Vec<Subject>, os: Distribution, is_thorough: bool },
+    Outputs { name: String, subjects: Vec<Subject>, os: Distribution, budget: u64 },
 }
 
 /// A running worker. Dropping it ends the child.
@@ -174,8 +174,8 @@ fn serve(mut input: impl Read, mut output: impl Write, is_child: bool) -> io::Re
             Request::Try { name, subjects, os, is_thorough } => {
                 send(&mut output, &trial::run(&mut engine, &name, subjects, &os, is_thorough, renew_time))?;
             }
-            Request::Outputs { name, subjects, os, is_thorough } => {
-                send(&mut output, &outputs::run(&mut engine, &name, subjects, &os, is_thorough, renew_time))?;
+            Request::Outputs { name, subjects, os, budget } => {
+                send(&mut output, &outputs::run(&mut engine, &name, subjects, &os, budget, renew_time))?;
             }
         }
     }

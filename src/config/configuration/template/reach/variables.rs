@@ -75,12 +75,14 @@ fn names_field(tokens: &[Token<'_>]) -> bool {
 
 /// Returns the name in a leading `.NAME` or `["NAME"]`, and the tokens after it. A call of a method does not count.
 fn attribute<'a, 'b>(tokens: &'a [Token<'b>]) -> Option<(&'b str, &'a [Token<'b>])> {
-    match tokens {
-        [Token::Dot, Token::Ident(_), Token::ParenOpen, ..] => None,
-        [Token::Dot, Token::Ident(name), rest @ ..]
-        | [Token::BracketOpen, Token::Str(name), Token::BracketClose, rest @ ..] => Some((name, rest)),
-        _ => None,
-    }
+    let ([Token::Dot, Token::Ident(name), rest @ ..]
+    | [Token::BracketOpen, Token::Str(name), Token::BracketClose, rest @ ..]) = tokens
+    else {
+        return None;
+    };
+    // The engine takes `(a.b)()` for `a.b()`.
+    let next = rest.iter().find(|token| !matches!(token, Token::ParenClose));
+    (!matches!(next, Some(Token::ParenOpen))).then_some((*name, rest))
 }
 
 /// Returns the tokens after a leading `.NAME` or `[EXPRESSION]`, which chooses one machine.
