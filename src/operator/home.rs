@@ -21,7 +21,6 @@
 
 pub mod address;
 pub mod backup;
-pub mod cache;
 mod copies;
 pub mod description;
 pub mod gaps;
@@ -41,6 +40,7 @@ use fabric::store::{Store, StoreOptions};
 use fabric::trust::{KeyDir, Operator, Settings, TrustRoot};
 use model::settings;
 
+use crate::cache::Cache;
 use crate::publish::{Fabric, Signer, publish};
 
 /// Starts a progress display for a title and a number of bytes; the result takes the bytes that are done.
@@ -62,6 +62,7 @@ const BMC: &str = "bmc";
 const PROPOSERS: &str = "proposers";
 
 /// Name of the directory with the installed systems of recipes.
+const CACHE: &str = "cache";
 const RECIPE_CACHE: &str = "recipe-cache";
 
 /// The directory of the store with the changes of `image shell`.
@@ -128,6 +129,12 @@ impl Home {
     pub fn recipe_cache(&self) -> anyhow::Result<PathBuf> {
         self.require()?;
         Ok(self.0.join(RECIPE_CACHE))
+    }
+
+    /// Returns its cache, which is valid for `trust_root`.
+    #[must_use]
+    pub fn cache(&self, trust_root: TrustRoot) -> Cache {
+        Cache::new(self.0.join(CACHE), trust_root)
     }
 
     /// Opens its store.
@@ -286,9 +293,19 @@ fn copy(from: &Path, to: &Path) -> anyhow::Result<()> {
     for entry in std::fs::read_dir(from).with_context(|| format!("cannot read {}", from.display()))? {
         let entry = entry?;
         // Files in `tmp` come and go while a node is running.
-        if ["tmp", BMC, PROPOSERS, RECIPE_CACHE, peers::FILE, SITE_SERVER, SHELLS, secret_command::FILE]
-            .iter()
-            .any(|name| entry.file_name() == *name)
+        if [
+            "tmp",
+            BMC,
+            PROPOSERS,
+            CACHE,
+            RECIPE_CACHE,
+            peers::FILE,
+            SITE_SERVER,
+            SHELLS,
+            secret_command::FILE,
+        ]
+        .iter()
+        .any(|name| entry.file_name() == *name)
         {
             continue;
         }

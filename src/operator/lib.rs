@@ -5,6 +5,7 @@
 //! | module | owns |
 //! |---|---|
 //! | [`author`] | who signs a change, and who approves it |
+//! | [`cache`] | what a command keeps for the next one |
 //! | [`choice`] | what a machine boots next, and why; no I/O |
 //! | [`cold_start`] | what each machine would get after a power failure, and which versions are in use; no I/O |
 //! | [`commit`] | the one way from a plan to a fabric |
@@ -36,6 +37,7 @@
 //! | [`waves`] | reading the rollout of a configuration |
 
 pub mod author;
+pub mod cache;
 pub mod choice;
 pub mod cold_start;
 pub mod commit;

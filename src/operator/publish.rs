@@ -40,7 +40,7 @@ pub use store_heads::{
     drop_release, follow_heads, protect_release, protected_releases, remove_releases, save, save_heads,
 };
 
-use crate::home::cache::Cache;
+use crate::cache::Cache;
 
 /// With less free space, in bytes, a removal may be unable to write its heads: thousands of versions take a megabyte.
 const ROOM_FOR_HEADS: u64 = 4 << 20;

@@ -1,6 +1,6 @@
 //! What a command has worked out for a large fabric, kept for the next command.
 //!
-//! The files lie beside the keys and not in the store, so whoever can forge them can also replace the trust root. A file that is
+//! The files lie beside the keys and not in the store, so a user who can forge them can also replace the trust root. A file that is
 //! missing, damaged or from another program only costs time.
 
 use std::collections::HashSet;
@@ -13,8 +13,6 @@ use config::configuration::{Configuration, MachineList};
 use fabric::heads::Heads;
 use fabric::id::Hash;
 use fabric::trust::TrustRoot;
-
-use super::Home;
 
 /// With fewer new heads or machines, a file saves too little.
 const WORTHWHILE: usize = 256;
@@ -29,15 +27,11 @@ pub struct Cache {
     trust_root: TrustRoot,
 }
 
-impl Home {
-    /// Returns its cache, which is valid for `trust_root`.
-    #[must_use]
-    pub fn cache(&self, trust_root: TrustRoot) -> Cache {
-        Cache { directory: self.0.join("cache"), trust_root }
-    }
-}
-
 impl Cache {
+    pub(crate) fn new(directory: PathBuf, trust_root: TrustRoot) -> Self {
+        Self { directory, trust_root }
+    }
+
     /// Returns the table of the `signed` heads. Verifies only those that no earlier command has verified.
     #[must_use]
     pub fn heads(&self, signed: &[Bytes]) -> Heads {
