@@ -119,9 +119,13 @@ impl Laptop {
         let is_first = |text: &serde_json::Value| text.as_str().is_some_and(|text| text.contains(cause));
         let explained =
             self.operator.wait(&format!("explain {UNSEEN}"), |json| is_first(&json["causes"][0]["cause"]))?;
-        let check = self.operator.run("status --check");
-        let said = String::from_utf8(check.stdout)?;
-        ensure!(check.status.code() == Some(3) && said.contains(cause), "{}: {said}", check.status);
+        // A node that follows the computer to another address names the loss of the old one in between.
+        eventually("`status --check` names the cause", TIMEOUT, || {
+            let check = self.operator.run("status --check");
+            let said = String::from_utf8(check.stdout)?;
+            ensure!(check.status.code() == Some(3) && said.contains(cause), "{}: {said}", check.status);
+            Ok(())
+        })?;
         Ok(explained["causes"][0]["remedy"].as_str().context("there is no remedy")?.to_owned())
     }
 
