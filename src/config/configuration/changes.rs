@@ -365,7 +365,7 @@ mod tests {
             ("{{ hostvars.n7.group_names }}", "group", 2001),
         ] {
             let read = |value: &str| {
-                let common = "all.files.'/t'.template = 't'\nall.vars.x = ''\nnode.'n[1-2000]' = {}";
+                let common = "all.files.'/t'.template = 't'\nall.vars.x = ''\ngroup = {a = {}, b = {}}\nnode.'n[1-2000]' = {}";
                 let mut files = one_text(&format!("{common}\nnode.n7.{field} = '{value}'"));
                 files.insert("t".into(), format!("{hosts}{more}").into());
                 Configuration::read(&files, &Settings::default_for_bare_switch("test")).unwrap()
