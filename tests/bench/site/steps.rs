@@ -65,7 +65,7 @@ pub(crate) fn run(cluster: &Cluster) -> anyhow::Result<Vec<Step>> {
 fn name(line: &str) -> &str {
     let end = [" >", " <", " |", " ;", " $(grep"].iter().filter_map(|mark| line.find(mark)).min();
     let command = line.split_at(end.unwrap_or(line.len())).0;
-    command.split_once("bootfabric ").map_or(command, |(_, rest)| rest)
+    command.split_once("bootfabric ").map_or(command, |(_, rest)| rest).trim_end_matches(" $PARTS")
 }
 
 /// Returns the CPU seconds of the operator's node when it has no more work.
