@@ -61,8 +61,10 @@ const BMC: &str = "bmc";
 /// Name of the directory with the files of each proposer.
 const PROPOSERS: &str = "proposers";
 
-/// Name of the directory with the installed systems of recipes.
+/// Name of the directory of the [`Cache`].
 const CACHE: &str = "cache";
+
+/// Name of the directory with the installed systems of recipes.
 const RECIPE_CACHE: &str = "recipe-cache";
 
 /// The directory of the store with the changes of `image shell`.
