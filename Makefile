@@ -120,7 +120,7 @@ fuzz: ## fuzz each of our parsers for TIME seconds (default 60; TARGETS='dhcp ta
 docs: ## build the manual as a website in target/book/html
 	@packaging/book.sh
 
-bench: build ## measure the program of the packages, and write the tables of docs/benchmarks.md (ONLY='login swarm')
+bench: build ## measure the program of the packages, and write the tables of docs/internals/benchmarks.md (ONLY='login swarm')
 	@tests/setup.sh bench
 	@tests/assets.sh kernel debian busybox >/dev/null
 	@tests/bench/run.sh $(PROGRAM) $(ONLY)

@@ -16,7 +16,7 @@ fi
 
 parts=${BOOTFABRIC_ASSETS:-${XDG_CACHE_HOME:-$HOME/.cache}/bootfabric}/boot-parts-$1
 if [ ! -d "$parts" ] && ! "$(dirname "$0")/../tests/unpack.sh" trixie "$debian" "$parts" ipxe busybox-static; then
-    echo "Warning: cannot download iPXE for $1, so images get this computer's. docs/guide/install.md says what that means." >&2
+    echo "Warning: cannot download iPXE for $1, so images get this computer's. docs/01-getting-started/02-install.md says what that means." >&2
     exit 0
 fi
 mkdir -p "$2"

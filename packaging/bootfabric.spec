@@ -31,7 +31,7 @@ if [ -d /run/systemd/system ]; then
 fi
 if [ -e /usr/local/bin/bootfabric ]; then
     echo "Warning: /usr/local/bin/bootfabric and its service hide those of this package." >&2
-    echo "To remove them, see /usr/share/doc/bootfabric/docs/guide/install.md." >&2
+    echo "To remove them, see /usr/share/doc/bootfabric/docs/01-getting-started/02-install.md." >&2
 fi
 # An upgrade. If the handover fails, the node goes on with its old program.
 if [ "$1" -gt 1 ]; then

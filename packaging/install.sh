@@ -51,7 +51,7 @@ version=$("$native" --version)
 date=$(date -u -d "@${SOURCE_DATE_EPOCH:-$(stat -c %Y "$program")}" +%F)
 manual bootfabric
 
-# Help texts and errors name pages as docs/guide/NAME.md, so the pages keep these paths.
+# Help texts and errors name pages as docs/SUBJECT/NAME.md, so the pages keep these paths.
 while IFS= read -r file; do
     put "$doc/$file" <"$source/$file"
     case $file in

@@ -1,6 +1,6 @@
 #!/bin/sh
 # Measures the download size of updates of a Debian root for different chunk sizes and squashfs block sizes. The results are in
-# docs/benchmarks.md.
+# docs/internals/benchmarks.md.
 #
 #   tests/chunk-sizes.sh [DIR]     DIR keeps the roots [default: target/chunk-sizes]
 #

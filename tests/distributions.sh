@@ -9,7 +9,7 @@ set -euo pipefail
 program=$(realpath "$1")
 shift
 [ $# -gt 0 ] || set -- rocky rocky10 alma ubuntu bootc
-files=$(realpath "$(dirname "$0")/../docs/guide/containers")
+files=$(realpath "$(dirname "$0")/../docs/examples/containers")
 for name in "$@"; do
     [ -e "$files/$name.Containerfile" ] || { echo "There is no $files/$name.Containerfile." >&2; exit 2; }
 done

@@ -39,7 +39,7 @@ fi
 log=/dev/null
 if [ $profile = soak ]; then
     # Long tests also run what the README and the guides show.
-    inputs=(Cargo.* Makefile README.md build.rs .cargo .config packaging src fabric pxe netlab tests docs/guide)
+    inputs=(Cargo.* Makefile README.md build.rs .cargo .config packaging src fabric pxe netlab tests docs/0* docs/examples)
     sources=$(find "${inputs[@]}" -type f -print0 | sort -z | xargs -0 sha256sum | sha256sum)
     log=target/nextest/long-${sources:0:16}.log
     mkdir -p target/nextest

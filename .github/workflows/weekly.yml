@@ -1,5 +1,5 @@
 # The long tests, those that need the registries of container images, and the README's commands in a minimal Debian.
-# docs/contributing.md describes the jobs.
+# docs/internals/contributing.md describes the jobs.
 name: Weekly
 
 on:

@@ -37,7 +37,7 @@
 //! many keys does not keep the others out. The table of replicated records gives each author a share instead.
 //!
 //! # Cost
-//! `tests/it/swarm_rest.rs` bounds the traffic and the memory of fifty nodes at rest. `docs/benchmarks.md` has figures.
+//! `tests/it/swarm_rest.rs` bounds the traffic and the memory of fifty nodes at rest. `docs/internals/benchmarks.md` has figures.
 //!
 //! Never owns: blobs and their transfer (the exchange does), the meaning of records.
 

@@ -22,7 +22,7 @@ pub(super) const TIMEOUT: Duration = Duration::from_secs(60);
 
 #[derive(Debug, clap::Args)]
 #[command(after_help = "\
-`image add` makes foreign images. See docs/guide/foreign-images.md.
+`image add` makes foreign images. See docs/02-images/08-third-party.md.
 
 Examples:
   bootfabric boot once memtest n07 --cycle

@@ -20,7 +20,7 @@ use super::target::TargetArgs;
 #[command(after_help = "\
 If two computers change the same thing while they cannot reach each other, one
 change is in force and the other is lost. Until you keep one, other changes of
-that thing are refused, and a rollout waits. See docs/guide/team.md.")]
+that thing are refused, and a rollout waits. See docs/07-security/03-keys.md.")]
 pub(crate) struct Args {
     #[command(subcommand)]
     command: Command,

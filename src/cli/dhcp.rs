@@ -39,7 +39,7 @@ enum Command {
     #[command(after_help = "\
 No node gives addresses or boot files afterwards, also after a reboot. Machines
 keep running. Another DHCP server must renew their leases and boot them.
-See docs/guide/move-in.md.
+See docs/04-networking/03-existing-dhcp.md.
 
 Exit status: 1 if a node that is online still answers. The command names it.")]
     #[command(args = propose::options())]

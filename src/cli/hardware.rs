@@ -22,7 +22,7 @@ use super::{naming, no_node};
 #[derive(Debug, clap::Args)]
 #[command(after_help = "\
 Equal machines are shown once, and the others by what differs. One machine alone
-is shown with its ports and disks. See docs/guide/hardware.md.
+is shown with its ports and disks. See docs/06-operations/07-hardware.md.
 
 Exit status: 1 if a machine is offline or does not answer. One that is marked as
 off or in repair counts only if all the chosen machines are marked.")]

@@ -115,7 +115,7 @@ pub(crate) fn run(args: &Args) -> anyhow::Result<()> {
     }
     if args.json {
         let mut settings = serde_json::to_value(&settings)?;
-        // `docs/json.md` shows this field.
+        // `docs/10-reference/03-json.md` shows this field.
         settings["machines"] = serde_json::Value::Null;
         return print_json(
             &serde_json::json!({ "fabric": home.path(), "trust_root": trust_root, "settings": settings }),

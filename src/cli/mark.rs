@@ -19,7 +19,7 @@ pub(super) const ATTEMPTS: usize = 3;
 #[command(after_help = "\
 A marked machine needs no person, raises no alert, and holds up no rollout.
 `power off` sets the mark `off` by itself. `status --only off,repair` lists the
-machines. See docs/guide/power.md.")]
+machines. See docs/06-operations/08-power.md.")]
 pub(crate) struct Args {
     #[command(subcommand)]
     command: Command,

@@ -58,7 +58,7 @@ A machine that keeps its key takes it from its TPM, else from a UEFI variable.
 You admit it once, and its SSH host key stays the same.
 
 Without Secure Boot, anybody on the switch can boot their own system on such a
-machine and take its key. See docs/guide/private-fabric.md.")]
+machine and take its key. See docs/07-security/04-members.md.")]
     #[command(args = propose::options())]
     KeepIdentity(KeepArgs),
 }

@@ -18,7 +18,7 @@ use super::target::TargetArgs;
 #[derive(Debug, clap::Args)]
 #[command(after_help = "\
 The configuration has the address and user of each BMC, and `bmc password`
-stores the passwords. See docs/guide/power.md.
+stores the passwords. See docs/06-operations/08-power.md.
 
 Examples:
   bootfabric power status all

@@ -30,7 +30,7 @@ First steps:
   bootfabric secure-boot enrol base --option-roms none
 
 Then give the new version to one machine in setup mode, which enrols the keys.
-docs/guide/secure-boot.md describes the steps and their risks.")]
+docs/07-security/05-secure-boot.md describes the steps and their risks.")]
 pub(crate) struct Args {
     #[command(subcommand)]
     command: Command,
@@ -236,7 +236,7 @@ fn export(ExportArgs { directory, target }: &ExportArgs) -> anyhow::Result<()> {
         return print_json(&json!({ "files": files.iter().map(|(path, _)| path).collect::<Vec<_>>() }));
     }
     eprintln!(
-        "Firmware with only these keys refuses the option ROMs of cards, and may not boot: docs/guide/secure-boot.md."
+        "Firmware with only these keys refuses the option ROMs of cards, and may not boot: docs/07-security/05-secure-boot.md."
     );
     print_line(&format!(
         "wrote the certificates db, KEK and PK to {}; enrol them in this order",

@@ -38,7 +38,7 @@ const UNFINISHED: &str = "some nodes did not finish within the simulated time: u
 #[command(after_help = "\
 Simulates a flash crowd in virtual time, with the code that runs in every node: one
 node has a blob, and all others download it at the same moment. The same seed gives
-the same run. docs/design/simulator.md describes the model.
+the same run. docs/internals/simulator.md describes the model.
 
   bootfabric lab sim --nodes 10000 --plot swarm.svg
   bootfabric lab sim --nodes 999 --racks 25 --oversubscription 4

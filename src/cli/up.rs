@@ -39,7 +39,7 @@ of the fabric's subnet, and removes it when it exits.
   off         answer no DHCP
 
 Behind a router, NAT or a VPN, use `--dhcp off --peer ADDRESS`. See
-docs/guide/remote.md.
+docs/04-networking/08-remote.md.
 
 Needs root, or the capabilities CAP_NET_BIND_SERVICE, CAP_NET_RAW and CAP_NET_ADMIN.")]
 pub(crate) struct Args {
@@ -152,7 +152,7 @@ fn hardware_address(name: &str, dhcp: DhcpMode) -> anyhow::Result<String> {
     anyhow::ensure!(
         dhcp == DhcpMode::Off,
         "the interface {name} has no Ethernet address, so no machine can boot from it: name an Ethernet interface, or \
-         add `--dhcp off` to work through a tunnel (docs/guide/remote.md)"
+         add `--dhcp off` to work through a tunnel (docs/04-networking/08-remote.md)"
     );
     Ok(String::new())
 }

@@ -32,7 +32,7 @@
 //! | [`explain`] | the values of one machine, and where each is defined |
 //!
 //! [`Configuration::read`] reads and checks the configuration. DHCP, the boot script and `machine::system` query the result.
-//! `docs/guide/config.md` describes the format.
+//! `docs/03-configuration/02-machines.md` describes the format.
 
 pub(crate) mod admission;
 pub mod bmc;

@@ -75,7 +75,7 @@ const FIELDS: &[(Table, &[&str], &str)] = &[
     (
         Layer,
         &["arch", "architecture"],
-        "remove it, because each machine gets the release for its own architecture (docs/guide/arm64.md)",
+        "remove it, because each machine gets the release for its own architecture (docs/02-images/07-arm64.md)",
     ),
     (Subnet, &["gateway", "gateway4", "gw"], "write `routers`"),
     (Subnet, &["nameserver", "nameservers", "dns-servers", "domain-name-servers"], "write `dns`"),

@@ -17,7 +17,7 @@
 //! | `public` | what everybody may read of the facts |
 //! | [`feed`] | what changed since a reader last asked |
 //!
-//! Field names are an interface: `docs/reference.md` lists them.
+//! Field names are an interface: `docs/10-reference/04-routes.md` lists them.
 
 pub mod addresses;
 mod advice;

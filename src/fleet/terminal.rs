@@ -26,7 +26,7 @@ const LOG_LINES: usize = 10;
 pub fn silent_router_note(router: Ipv4Addr) -> String {
     format!(
         "no host answers for the router {router}, so machines reach no other network. Correct `routers`, or make this \
-         computer the router (docs/guide/your-network.md)"
+         computer the router (docs/04-networking/01-basics.md)"
     )
 }
 

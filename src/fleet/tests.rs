@@ -556,7 +556,7 @@ fn every_fault_needs_a_person_on_a_machine_and_on_an_operators_computer() {
     let operator = MachineStatus { system: None, configured: None, ..running(1) };
     for kind in FaultKind::ALL {
         assert!(
-            include_str!("../../docs/guide/troubleshooting.md").contains(&format!("| `{}` |", kind.name()))
+            include_str!("../../docs/09-troubleshooting/01-start.md").contains(&format!("| `{}` |", kind.name()))
         );
         for machine in [running(1), operator.clone()] {
             let facts = facts([with_fault(kind, machine), running(2)]);
@@ -607,8 +607,8 @@ fn the_guide_names_every_state_and_every_field() {
         left.extend(value.as_array().into_iter().flatten().cloned());
     }
     assert!(names.contains("misconfigured") && names.contains("remedy"));
-    let states = include_str!("../../docs/guide/page.md");
-    let mut sections = include_str!("../../docs/reference.md").split("\n## ");
+    let states = include_str!("../../docs/06-operations/09-status.md");
+    let mut sections = include_str!("../../docs/10-reference/04-routes.md").split("\n## ");
     let fields = sections.find(|section| section.starts_with("/fleet.json")).unwrap();
     let documented = [states, fields].concat();
     names.retain(|name| !documented.contains(&format!("`{name}`")));

@@ -21,7 +21,7 @@ const CONTAINERS: [Format; 7] = [
         b"CD001",
         "an ISO image",
         "unpack it with `bsdtar -xf FILE`, and give its kernel, initrd and live root to `bootfabric image add` \
-         (docs/guide/foreign-images.md)",
+         (docs/02-images/08-third-party.md)",
     ),
     (0, b"QFI\xfb", "a qcow2 disk image", DISK),
     (0, b"KDMV", "a VMDK disk image", DISK),

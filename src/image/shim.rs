@@ -38,7 +38,7 @@ const GRUBS: [&str; 4] = [
 
 /// What the operator must know about every such image.
 const LIMIT: &str = "Secure Boot with the factory's keys stops no attacker, because nothing verifies the first stage: see \
-                     docs/guide/factory-keys.md.";
+                     docs/07-security/06-factory-keys.md.";
 
 /// The warning about a loader `shim` that has no GRUB.
 const ALONE: &str = "Warning: machines get the loader `shim` only if `loaders` in the configuration names it. To boot through \

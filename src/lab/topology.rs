@@ -1,6 +1,6 @@
 //! The topology file of a lab: switches, hosts with programs, and bare machines.
 //!
-//! `docs/guide/lab.md` describes it. [`Topology::read`] finds mistakes before anything starts.
+//! `docs/01-getting-started/04-lab.md` describes it. [`Topology::read`] finds mistakes before anything starts.
 
 mod arch;
 mod check;

@@ -14,7 +14,7 @@
 //!
 //! [`apply_with`] compares the plan with the root and writes only the difference. It saves the original of each path, and
 //! restores it when the path is no longer configured. Nothing depends on the distribution except
-//! `distributions.toml`. `docs/design/configure.md` explains why.
+//! `distributions.toml`. `docs/internals/configure.md` explains why.
 
 mod accounts;
 mod distribution;

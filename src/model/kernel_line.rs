@@ -1,6 +1,6 @@
 //! Parses the kernel command line, and formats the epoch and the peers for those who write it.
 //!
-//! Owns the `bootfabric.*` keys (`docs/guide/kernel-line.md`). A wrong value is an error here; a missing one is an
+//! Owns the `bootfabric.*` keys (`docs/02-images/10-kernel-arguments.md`). A wrong value is an error here; a missing one is an
 //! error of the phase that needs it. The trust root can never be a key: nothing authenticates the line.
 
 pub mod disk;
@@ -316,7 +316,7 @@ pub fn check_values(text: &str) -> Result<(), String> {
     }
     match (errors.first(), unknown.first()) {
         (Some(LineError { key, value, cause }), _) => Err(format!("`{key}={value}`: {cause}")),
-        (None, Some(key)) => Err(format!("`{key}` is unknown: docs/guide/kernel-line.md lists all keys")),
+        (None, Some(key)) => Err(format!("`{key}` is unknown: docs/02-images/10-kernel-arguments.md lists all keys")),
         (None, None) => Ok(()),
     }
 }

@@ -1,4 +1,4 @@
-//! What a fabric with Secure Boot signs and records. `docs/design/secure-boot.md` has the reasons.
+//! What a fabric with Secure Boot signs and records. `docs/internals/secure-boot.md` has the reasons.
 //!
 //! | head | target |
 //! |---|---|

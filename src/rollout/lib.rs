@@ -1,7 +1,7 @@
 //! Rollouts: rolling upgrades of many machines without a controller.
 //!
 //! An operator signs a group's target version, the upgrade order, and how many machines may be down at once. Each machine
-//! decides by itself when to upgrade, from the other machines' signed steps. `docs/design/rollout.md` has the reasons.
+//! decides by itself when to upgrade, from the other machines' signed steps. `docs/internals/rollout.md` has the reasons.
 //!
 //! | module | owns |
 //! |---|---|

@@ -11,7 +11,7 @@
 //!    [`until`](crate::agent_wait::until), so that PID 1 continues its duties. It also runs when an installed system
 //!    starts without a network ([`Boot::is_local`](crate::boot::Boot::is_local)).
 //! 2. Add it to [`PHASES`](crate::phases::PHASES), where the order is that of the boot, with a deadline and a remedy.
-//! 3. Describe it in the table of `docs/design/first-stage.md`.
+//! 3. Describe it in the table of `docs/internals/first-stage.md`.
 //!
 //! What later phases need goes into a field of [`Boot`](crate::boot::Boot).
 

@@ -56,14 +56,14 @@ pub(crate) const PHASES: &[Phase<Boot>] = &[
         name: "firmware",
         deadline: seconds(30),
         retry: LOCAL,
-        remedy: "check the firmware's settings (docs/guide/secure-boot.md)",
+        remedy: "check the firmware's settings (docs/07-security/05-secure-boot.md)",
         run: firmware::firmware,
     },
     Phase {
         name: "disk",
         deadline: seconds(30),
         retry: LOCAL,
-        remedy: "check the disk, and bootfabric.disk on the kernel command line (docs/guide/disks.md)",
+        remedy: "check the disk, and bootfabric.disk on the kernel command line (docs/05-storage/05-disks.md)",
         run: disk::disk,
     },
     Phase {
@@ -105,7 +105,7 @@ pub(crate) const PHASES: &[Phase<Boot>] = &[
         name: "partition",
         deadline: seconds(600),
         retry: LOCAL,
-        remedy: "check the disk (docs/guide/disks.md); details are in /run/bootfabric/install.log",
+        remedy: "check the disk (docs/05-storage/05-disks.md); details are in /run/bootfabric/install.log",
         run: disk::install::partition,
     },
     Phase {
@@ -190,14 +190,14 @@ pub(crate) const PHASES: &[Phase<Boot>] = &[
         name: "install",
         deadline: seconds(600),
         retry: LOCAL,
-        remedy: "check the disk (docs/guide/disks.md); details are in /run/bootfabric/install.log",
+        remedy: "check the disk (docs/05-storage/05-disks.md); details are in /run/bootfabric/install.log",
         run: disk::install::install,
     },
     Phase {
         name: "label",
         deadline: seconds(60),
         retry: LOCAL,
-        remedy: "build the image again, or boot with enforcing=0 (docs/guide/enterprise-linux.md)",
+        remedy: "build the image again, or boot with enforcing=0 (docs/02-images/06-enterprise-linux.md)",
         run: selinux::label,
     },
     Phase {

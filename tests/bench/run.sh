@@ -1,5 +1,5 @@
 #!/usr/bin/env bash
-# Measures a program, and writes the tables of docs/benchmarks.md. `make bench` runs it with that of the packages.
+# Measures a program, and writes the tables of docs/internals/benchmarks.md. `make bench` runs it with that of the packages.
 #
 #   tests/bench/run.sh PROGRAM [SECTION...]     the default is all of `with_tables` below, and `tests`
 #
@@ -13,7 +13,7 @@ export BOOTFABRIC_PROGRAM
 shift
 cd "$(dirname "$0")/../.."
 PATH=${BOOTFABRIC_ASSETS:-${XDG_CACHE_HOME:-$HOME/.cache}/bootfabric}/servers/bin:$PATH:/usr/sbin:/sbin
-page=docs/benchmarks.md
+page=docs/internals/benchmarks.md
 results=$PWD/target/bench
 
 [ $# -gt 0 ] || set -- "${with_tables[@]}" tests
@@ -130,7 +130,7 @@ for section in "$@"; do
     [ "$section" != files ] || measured="commit \`${checkout:-unknown}\`: a release build of the library \`pxe\`"
     printf '\nMeasured with %s.\n\n' "$measured" >>"$block"
     replace_block "$section" "$block"
-    [ "$section" != cold-start ] || cp "$results/cold-start.svg" docs/cold-start.svg
+    [ "$section" != cold-start ] || cp "$results/cold-start.svg" docs/internals/cold-start.svg
     echo "Wrote the tables of $section to $page." >&2
 done
 exit $status

@@ -1,4 +1,4 @@
-//! Prints results as the tables of `docs/benchmarks.md`. Progress belongs on the standard error.
+//! Prints results as the tables of `docs/internals/benchmarks.md`. Progress belongs on the standard error.
 
 /// Prints the header of a table.
 pub(crate) fn header(columns: &[&str]) {

@@ -1,5 +1,5 @@
 # For `promtool test rules`.
-rule_files: [../../docs/guide/alerts.yml]
+rule_files: [../../docs/examples/alerts.yml]
 evaluation_interval: 1m
 
 tests:

@@ -22,4 +22,4 @@ git archive "$commit" | tar -x -C "$source"
 BOOTFABRIC_RELEASED=$program BOOTFABRIC_RELEASED_SOURCE=$source BOOTFABRIC_RELEASED_COMMIT=$commit \
     cargo nextest run --workspace --run-ignored only -E 'test(=network::released::record)'
 grep -qx "$commit" tests/released/releases.txt || echo "$commit" >>tests/released/releases.txt
-echo "Added $commit. Commit tests/released, and continue as docs/contributing.md describes."
+echo "Added $commit. Commit tests/released, and continue as docs/internals/contributing.md describes."

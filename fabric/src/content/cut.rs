@@ -7,7 +7,7 @@
 //! beginning of a frame do no harm.
 //!
 //! The sizes are part of the content format: other sizes give the same bytes a different index, which shares few chunks
-//! with this one. `docs/benchmarks.md` has the measurements behind them.
+//! with this one. `docs/internals/benchmarks.md` has the measurements behind them.
 
 use fastcdc::v2020::FastCDC;
 use memchr::memmem;

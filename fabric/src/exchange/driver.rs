@@ -1,6 +1,6 @@
 //! The exchange in a running node: the task around the [core](super::core), and the handle to it.
 //!
-//! `docs/design/architecture.md` follows a chunk from a peer to the disk, file by file.
+//! `docs/internals/architecture.md` follows a chunk from a peer to the disk, file by file.
 //!
 //! # Tasks
 //! - *exchange*, one, spawned by [`Exchange::start`]: owns the core, feeds it and carries out its outputs. Ends when

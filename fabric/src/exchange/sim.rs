@@ -2,7 +2,7 @@
 //!
 //! Owns the scenarios, the network model and the measurements. Every simulated node runs the same
 //! [`Core`](super::core::Core) as a real one. A scenario with the same seed gives the same outcome.
-//! `docs/design/simulator.md` lists what the model leaves out.
+//! `docs/internals/simulator.md` lists what the model leaves out.
 //!
 //! | file | concept |
 //! |---|---|

@@ -1,7 +1,7 @@
 //! The simulator of the swarm: the cores of many nodes in one process, in virtual time.
 //!
 //! Each node runs the shipped rules of membership, dialling, watching, places and records. The same seed gives the same
-//! run. `docs/design/membership.md` lists what the model leaves out.
+//! run. `docs/internals/membership.md` lists what the model leaves out.
 //!
 //! | file | concept |
 //! |---|---|

@@ -1,6 +1,6 @@
 //! Simulations of large swarms. They take minutes, so `make soak` runs them.
 //!
-//! Headers, start time and queues are those measured on real shaped links; `docs/design/simulator.md` explains the
+//! Headers, start time and queues are those measured on real shaped links; `docs/internals/simulator.md` explains the
 //! limits.
 
 use fabric::exchange::sim::{Outcome, Scenario};

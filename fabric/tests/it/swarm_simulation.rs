@@ -105,7 +105,7 @@ impl Network {
     }
 }
 
-/// Measures the targets of `docs/design/membership.md`, and prints the results.
+/// Measures the targets of `docs/internals/membership.md`, and prints the results.
 fn meets_targets(mut network: Network, deaths: usize, [loss, shutdown, newcomer]: [u64; 3], bytes: u64) {
     let count = network.running().len();
     let traffic = network.traffic();

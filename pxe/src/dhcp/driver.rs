@@ -58,7 +58,7 @@ pub enum DriverError {
     /// Another process uses the port.
     #[error(
         "UDP port {port} is in use by {}: stop it, or limit it to other interfaces. NetworkManager runs a dnsmasq for \
-         a shared connection: share the internet as in docs/guide/your-network.md instead. With --dhcp off the node \
+         a shared connection: share the internet as in docs/04-networking/01-basics.md instead. With --dhcp off the node \
          starts, but boots no machine",
         owner.as_ref().map_or_else(|| "another process".to_owned(), ToString::to_string)
     )]

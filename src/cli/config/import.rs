@@ -45,7 +45,7 @@ has which.
   --column address=         takes no column
   --only Role=Server        takes only these rows
 In an Ansible inventory, --column names a variable.
-See docs/guide/import.md and docs/guide/warewulf.md.
+See docs/08-integrations/10-import.md and docs/08-integrations/09-warewulf.md.
 
 Exit status: 1 if the file has errors. The other machines are still printed.")]
 pub(super) struct Args {

@@ -58,7 +58,7 @@ Examples:
   bootfabric image build base.toml --arch arm64
   bootfabric image build root.tar --kernel linux-image.deb --name debian
 
-docs/guide/images.md describes recipes, kernels and container images."
+docs/02-images/02-recipes.md describes recipes, kernels and container images."
 )]
 pub(super) struct BuildArgs {
     /// Recipe, root filesystem or container image
@@ -297,7 +297,7 @@ fn follow(last: &Version, options: &mut Options, is_recipe: bool, place: &BuildS
     if is_recipe {
         eprintln!(
             "Warning: this version lacks what {label} was built with: {}. If machines need that, add its fields to the \
-             recipe (docs/guide/images.md).",
+             recipe (docs/02-images/02-recipes.md).",
             Printable::line(&list)
         );
         return None;

@@ -37,7 +37,7 @@ Examples:
   bootfabric image add installer --kernel linux --initrd initrd.gz \\
     --file preseed.cfg --cmdline 'auto=true url={url}/preseed.cfg'
 
-See docs/guide/foreign-images.md."
+See docs/02-images/08-third-party.md."
 )]
 pub(super) struct AddArgs {
     /// Name of the image

@@ -13,7 +13,7 @@
 //! | [`filters`], [`collections`], [`patterns`], [`formats`] | Ansible's filters and tests |
 //! | [`methods`] | Python's methods |
 //!
-//! `docs/guide/templates.md` describes the language.
+//! `docs/03-configuration/07-templates.md` describes the language.
 
 mod cluster;
 mod collections;

@@ -39,9 +39,9 @@ fn problems(text: &str) -> Vec<String> {
     error.downcast::<Problems>().unwrap().0.iter().map(ToString::to_string).collect()
 }
 
-/// The text of docs/guide/addresses.md.
+/// The text of docs/04-networking/02-addresses.md.
 fn example() -> String {
-    let page = include_str!("../../../docs/guide/addresses.md");
+    let page = include_str!("../../../docs/04-networking/02-addresses.md");
     let (_, rest) = page.split_once("```toml\n").expect("an example");
     rest.split_once("```").expect("its end").0.to_owned()
 }
@@ -230,9 +230,9 @@ fn machines_are_found_by_their_uuid_in_both_byte_orders() {
     assert_eq!(machines.name_of(Some(ClientKey::ethernet([2; 6])), None), None);
 }
 
-/// The folder `cluster` of docs/guide/config.md: a cluster of 40 machines.
+/// The folder `cluster` of docs/03-configuration/02-machines.md: a cluster of 40 machines.
 fn cluster() -> ConfigurationFiles {
-    let page = include_str!("../../../docs/guide/config.md");
+    let page = include_str!("../../../docs/03-configuration/02-machines.md");
     let file = |name: &str| {
         let (_, rest) = page.split_once(&format!("`cluster/{name}`")).expect("a heading");
         let (_, rest) = rest.split_once("```").expect("a block");
@@ -289,10 +289,10 @@ fn the_documented_cluster_gives_each_of_forty_machines_its_part() {
     assert!(login.files.contains_key("/etc/profile.d/proxy.sh") && login.sysctl.is_empty());
 }
 
-/// The example of docs/guide/metrics.md for a RAID controller.
+/// The example of docs/06-operations/10-monitoring.md for a RAID controller.
 #[test]
 fn the_documented_metrics_are_valid() {
-    let page = include_str!("../../../docs/guide/metrics.md");
+    let page = include_str!("../../../docs/06-operations/10-monitoring.md");
     let (_, rest) = page.split_once("```toml\n").expect("a block");
     let text = rest.split_once("```").expect("its end").0;
     let configuration = Configuration::read_for_operator(&one_text(text), &settings(), &no_heads());

@@ -1,4 +1,4 @@
-//! The likely causes of each finding, and their remedies. `docs/guide/troubleshooting.md` has the long form.
+//! The likely causes of each finding, and their remedies. `docs/09-troubleshooting/01-start.md` has the long form.
 
 use super::faults;
 use crate::advice::Cause;
@@ -53,11 +53,11 @@ const OFF_WITHOUT_IPV4: Text = (
 const OVER_IPV6: [Text; 4] = [
     (
         "An IPv6 router on its link advertises without the flag M (managed), so iPXE asks for no address.",
-        "Set that flag for this link on the router (docs/guide/ipv6.md).",
+        "Set that flag for this link on the router (docs/04-networking/06-ipv6.md).",
     ),
     (
         "It takes the offer of another DHCPv6 server.",
-        "Make that server ignore clients that boot from the network (docs/guide/ipv6.md).",
+        "Make that server ignore clients that boot from the network (docs/04-networking/06-ipv6.md).",
     ),
     (
         "RA guard or DHCPv6 guard on the switch drops the answers of nodes.",
@@ -81,7 +81,7 @@ const ONLY_LEASE: [Text; 2] = [
 const NO_OFFER: [Text; 2] = [
     (
         "It is behind a relay for which the configuration has no subnet.",
-        "Add a [subnet] section for its network, or name the relay in `relays` (docs/guide/networks.md).",
+        "Add a [subnet] section for its network, or name the relay in `relays` (docs/04-networking/04-racks.md).",
     ),
     ("It speaks only BOOTP, which nodes do not serve.", "Switch its firmware to DHCP."),
 ];
@@ -120,7 +120,7 @@ const PROXY: [Text; 4] = [
     (
         "The other DHCP server gives it no address.",
         "Start that server and reset the machine, or look for the MAC address in the server's log. If you have \
-         removed the server, set `dhcp = \"fabric\"` for the subnet (docs/guide/move-in.md).",
+         removed the server, set `dhcp = \"fabric\"` for the subnet (docs/04-networking/03-existing-dhcp.md).",
     ),
     ("Its firmware ignores the proxy's offer.", "Start the node with `up --dhcp proxy-4011`."),
     NO_LOADER[0],
@@ -130,10 +130,10 @@ const PROXY: [Text; 4] = [
     ),
 ];
 const OTHER_FILE_REMEDY: &str = "Make that server name no boot file for this machine: `dhcp-boot` and `pxe-service` \
-    in dnsmasq, `boot-file-name` in Kea, `filename` in dhcpd (docs/guide/move-in.md). Then reboot the machine.";
+    in dnsmasq, `boot-file-name` in Kea, `filename` in dhcpd (docs/04-networking/03-existing-dhcp.md). Then reboot the machine.";
 const U_BOOT: Text = (
     "Its firmware is U-Boot, which is not supported: iPXE starts there, and then waits for ever.",
-    "Install UEFI firmware such as EDK2, if the board has one (docs/guide/arm64.md).",
+    "Install UEFI firmware such as EDK2, if the board has one (docs/02-images/07-arm64.md).",
 );
 const NO_LOADER: [Text; 2] = [
     ("A firewall blocks TFTP or HTTP.", "Open the ports 69/udp and 80/tcp on the nodes."),
@@ -145,11 +145,11 @@ const MISSING_LOADER: Text = (
 );
 const SECURE_BOOT: Text = (
     "Secure Boot refused the file: it is not signed, signed with other keys, or revoked.",
-    "The console then says \"Access Denied\". Switch Secure Boot off, or with the factory's keys build the image with `--shim`. With your own keys, check `bootfabric secure-boot status` (docs/guide/secure-boot.md).",
+    "The console then says \"Access Denied\". Switch Secure Boot off, or with the factory's keys build the image with `--shim`. With your own keys, check `bootfabric secure-boot status` (docs/07-security/05-secure-boot.md).",
 );
 const SECURE_BOOT_BESIDE_SERVER: Text = (
     SECURE_BOOT.0,
-    "The console then says \"Access Denied\". Switch Secure Boot off. The factory's keys need an image with `--shim`, and the other DHCP server must then name the boot file (docs/guide/factory-keys.md). With your own keys, check `bootfabric secure-boot status`.",
+    "The console then says \"Access Denied\". Switch Secure Boot off. The factory's keys need an image with `--shim`, and the other DHCP server must then name the boot file (docs/07-security/06-factory-keys.md). With your own keys, check `bootfabric secure-boot status`.",
 );
 const LOADER_HANGS: Text = (
     "The loader hangs, or cannot drive the NIC.",
@@ -173,7 +173,7 @@ const NO_MEMORY_TO_LOAD: Text = (
 const NO_FIRST_STAGE: [Text; 4] = [
     (
         "The first stage has no driver or no firmware for the NIC.",
-        "Its console names the NIC. Build the image with `--modules pc`, or add the module (docs/guide/drivers.md).",
+        "Its console names the NIC. Build the image with `--modules pc`, or add the module (docs/02-images/04-drivers.md).",
     ),
     ("The link does not come up again under Linux.", "Check the cable, and make the port an edge port."),
     (
@@ -189,7 +189,7 @@ const SWARM_BLOCKED: Text =
     ("It cannot reach the swarm of other nodes.", "Open the port 7744/tcp on all nodes.");
 const CRASHED: Text = (
     "It ran out of memory, was reset, or lost its link.",
-    "Look at its console. `bootfabric.root-cache` needs the least memory (docs/guide/roots.md).",
+    "Look at its console. `bootfabric.root-cache` needs the least memory (docs/05-storage/02-roots.md).",
 );
 const SLOW_ROOT: Text = (
     "The root is large, or the link is slow.",
@@ -227,7 +227,7 @@ const DRIFT: [Text; 2] = [
     ),
     (
         "Another program is meant to make such changes.",
-        "Name the entry in `may-differ` (docs/guide/drift.md).",
+        "Name the entry in `may-differ` (docs/03-configuration/11-drift.md).",
     ),
 ];
 const NO_SPACE: Text = (
@@ -263,7 +263,7 @@ const FIREWALL: Text = (
 );
 const OWN_FIREWALL: Text = (
     "A firewall on this computer blocks the node's ports.",
-    "Open them (docs/guide/networks.md lists them).",
+    "Open them (docs/04-networking/04-racks.md lists them).",
 );
 const BRIDGE_FILTER: Text = (
     "It is a virtual machine, and its hypervisor filters bridged traffic, as it does once Docker runs there.",
@@ -271,7 +271,7 @@ const BRIDGE_FILTER: Text = (
 );
 const ISOLATION: Text = (
     "The switch isolates the ports of machines from each other (protected ports, private VLAN).",
-    "Turn that off for the boot network (docs/guide/networks.md).",
+    "Turn that off for the boot network (docs/04-networking/04-racks.md).",
 );
 const MTU: Text = (
     "The port of one of the two machines drops frames of their MTU.",
@@ -296,11 +296,11 @@ const NO_MEMORY: Text = (
 );
 const NO_MEMORY_FOR_ROOT: Text = (
     NO_MEMORY.0,
-    "Add memory, build a smaller image, or install on a disk. Or put `bootfabric.root-cache=SIZE` into its `kernel-args`: an overlay root then keeps only that much in memory, so choose less than the root's size by what is missing (docs/guide/roots.md).",
+    "Add memory, build a smaller image, or install on a disk. Or put `bootfabric.root-cache=SIZE` into its `kernel-args`: an overlay root then keeps only that much in memory, so choose less than the root's size by what is missing (docs/05-storage/02-roots.md).",
 );
 const DISK: Text = (
     "The disk is missing, too small, in use or faulty, or holds other data.",
-    "Check `bootfabric.disk` on its kernel command line (docs/guide/disks.md).",
+    "Check `bootfabric.disk` on its kernel command line (docs/05-storage/05-disks.md).",
 );
 
 /// Returns the likely causes of a failure in a phase of the first stage.
@@ -314,7 +314,7 @@ pub(crate) fn of_phase(phase: &str) -> &'static [Text] {
             "Correct the kernel arguments of the image (`bootfabric image set`) or of the configuration.",
         )],
         "modules" | "drivers" => &[DAMAGED_IMAGE],
-        "firmware" => &[("A setting of the firmware is wrong.", "Check them (docs/guide/secure-boot.md).")],
+        "firmware" => &[("A setting of the firmware is wrong.", "Check them (docs/07-security/05-secure-boot.md).")],
         "disk" | "partition" | "install" => &[DISK],
         "link" => NO_FIRST_STAGE.split_at(2).0,
         "identity" | "agent" => {
@@ -344,7 +344,7 @@ pub(crate) fn of_phase(phase: &str) -> &'static [Text] {
         "configure" => &[CONFIGURATION],
         "label" => &[(
             "The root's SELinux labels cannot be set.",
-            "Build the image again, or boot with `enforcing=0` (docs/guide/enterprise-linux.md).",
+            "Build the image again, or boot with `enforcing=0` (docs/02-images/06-enterprise-linux.md).",
         )],
         "hand-over" => &[(
             "Its node could not move into the root.",
@@ -446,7 +446,7 @@ pub(crate) fn of(
         cause: format!("There is no image for it: {why}."),
         remedy: match machine.arch.filter(|_| machine.has(&Condition::OtherArch)).map(model::arch::debian) {
             Some(arch) => {
-                format!("Build the image with `--arch {arch}` and release it (docs/guide/arm64.md).")
+                format!("Build the image with `--arch {arch}` and release it (docs/02-images/07-arm64.md).")
             }
             None => "Build or release the image, or name another one in the configuration.".to_owned(),
         },

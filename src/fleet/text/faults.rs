@@ -38,7 +38,7 @@ pub(crate) fn cause(kind: FaultKind) -> (&'static str, &'static str) {
         ),
         FaultKind::Blocked => (
             "An access list on a switch or a router blocks the node's ports.",
-            "Allow them between all machines (docs/guide/networks.md).",
+            "Allow them between all machines (docs/04-networking/04-racks.md).",
         ),
         FaultKind::PortTaken => (
             "A rule on the machine sends the node's HTTP port to another server, as `hostPort: 80` of Kubernetes does.",
@@ -70,11 +70,11 @@ pub(crate) fn cause(kind: FaultKind) -> (&'static str, &'static str) {
         ),
         FaultKind::HealthCheck => (
             "A program in /etc/bootfabric/health.d fails on the machine.",
-            "Run it there, and repair what it finds. The machine repeats it within a minute (docs/guide/health.md).",
+            "Run it there, and repair what it finds. The machine repeats it within a minute (docs/06-operations/11-health.md).",
         ),
         FaultKind::Lease => (
             "The DHCP server that gave it its address is away, or a server refuses that address. The machine keeps it, and asks on.",
-            "Start the server, or remove one that does not belong there. To take another address, reboot the machine (docs/guide/addresses.md).",
+            "Start the server, or remove one that does not belong there. To take another address, reboot the machine (docs/04-networking/02-addresses.md).",
         ),
         FaultKind::Clock => (
             "It reaches no time server, and its firmware has a wrong time, or the local time instead of UTC.",
@@ -82,11 +82,11 @@ pub(crate) fn cause(kind: FaultKind) -> (&'static str, &'static str) {
         ),
         FaultKind::OtherFabric => (
             "A cable or a VLAN joins two fabrics, so machines may boot the wrong one.",
-            "Separate them, or set `strangers = \"no\"` in both (docs/guide/addresses.md).",
+            "Separate them, or set `strangers = \"no\"` in both (docs/04-networking/02-addresses.md).",
         ),
         FaultKind::ProxyArp => (
             "A router has proxy ARP, or a firewall has a NAT rule for the whole subnet. It can divert the traffic of machines.",
-            "Turn that off for this subnet (docs/guide/addresses.md).",
+            "Turn that off for this subnet (docs/04-networking/02-addresses.md).",
         ),
         FaultKind::FilesDiffer => (
             "It runs `bootfabric up --files`, so what a machine loads depends on the node that answers.",

@@ -30,7 +30,7 @@ pub(super) fn note<'a>(modules: impl Iterator<Item = (&'a str, &'a Path)>) -> an
     Ok((!refused.is_empty()).then(|| {
         format!(
             "Under Secure Boot these modules do not load, unless the kernel trusts their signer: {}. See \
-             docs/guide/secure-boot.md.",
+             docs/07-security/05-secure-boot.md.",
             refused.join(", ")
         )
     }))

@@ -60,7 +60,7 @@ done
 rm -r "$1/bootfabric-packages""#;
 
 /// The SELinux module that allows an overlay root.
-const SELINUX_MODULE: &str = include_str!("../../../docs/guide/containers/bootfabric.cil");
+const SELINUX_MODULE: &str = include_str!("../../../docs/examples/containers/bootfabric.cil");
 /// Installs the module `$1`, if the root has a policy. Without the module the build chooses another root mode.
 const INSTALL_MODULE: &str = r#"if [ -x /usr/sbin/semodule ] && ls /etc/selinux/*/policy/policy.* >/dev/null 2>&1; then
     printf %s "$1" >/bootfabric.cil

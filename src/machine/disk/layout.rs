@@ -1,6 +1,6 @@
 //! Plans the partitions of a disk, before anything is written.
 //!
-//! `docs/guide/disks.md` lists them. A disk with room for two versions has [slots](super::slots). On any other, the
+//! `docs/05-storage/05-disks.md` lists them. A disk with room for two versions has [slots](super::slots). On any other, the
 //! kernel is in the partition for UEFI, and the name of the root's partition ends with 16 digits of the release.
 
 use serde::{Deserialize, Serialize};

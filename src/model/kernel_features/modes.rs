@@ -63,7 +63,7 @@ pub fn selinux_obstacle(config: &Config, mode: RootMode, has_zram: bool) -> Opti
             "the overlay's writable layer is a tmpfs, which loses its SELinux labels when the policy is loaded",
         ),
         RootMode::Overlay if !config.has_module => Some(
-            "the SELinux policy lacks the module `bootfabric` (docs/guide/enterprise-linux.md), and denies programs \
+            "the SELinux policy lacks the module `bootfabric` (docs/02-images/06-enterprise-linux.md), and denies programs \
              the files of an overlay",
         ),
         RootMode::Tmpfs => Some("a tmpfs loses its SELinux labels when the policy is loaded"),

@@ -315,7 +315,7 @@ mod tests {
 
     #[test]
     fn the_reference_lists_exactly_the_metrics_and_their_labels() {
-        let rows = include_str!("../../../docs/reference.md")
+        let rows = include_str!("../../../docs/10-reference/04-routes.md")
             .lines()
             .filter(|line| line.starts_with("| `bootfabric_"));
         let words =

@@ -380,7 +380,7 @@ fn check_booted(booted: &str, has_slots: bool) -> anyhow::Result<()> {
     ensure!(
         !on_disk || has_slots,
         "its disk has room for only one version: replace its root with bootfabric.disk-wipe=yes \
-         (docs/guide/disks.md), or restart this version with `bootfabric node reboot`"
+         (docs/05-storage/05-disks.md), or restart this version with `bootfabric node reboot`"
     );
     Ok(())
 }

@@ -1,4 +1,4 @@
-//! The names that a node serves over HTTP and TFTP. `docs/reference.md` lists them.
+//! The names that a node serves over HTTP and TFTP. `docs/10-reference/04-routes.md` lists them.
 
 use fabric::id::ObjectId;
 use model::event::REPORT;
@@ -194,7 +194,7 @@ mod tests {
 
     #[test]
     fn the_reference_lists_every_route() {
-        let rows = include_str!("../../../docs/reference.md").lines().filter(|line| line.starts_with("| `/"));
+        let rows = include_str!("../../../docs/10-reference/04-routes.md").lines().filter(|line| line.starts_with("| `/"));
         let mut listed = [false; 18];
         for row in rows {
             for name in row.split(" | ").next().unwrap().split('`').skip(1).step_by(2) {

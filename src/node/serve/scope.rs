@@ -60,7 +60,7 @@ impl Scope {
         if self.settings.get().is_some_and(|settings| settings.uefi.has_shim && !settings.uefi.are_signed) {
             tracing::warn!(
                 "beside another DHCP server, machines get iPXE instead of the image's shim, and Secure Boot refuses \
-                 that. Let that server name the boot file (docs/guide/factory-keys.md)"
+                 that. Let that server name the boot file (docs/07-security/06-factory-keys.md)"
             );
         }
     }

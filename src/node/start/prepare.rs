@@ -171,7 +171,7 @@ fn bind_http(startup: &mut Startup, address: IpAddr, wanted: u16) -> anyhow::Res
             Ok(port)
         }
         Err(error) if matches!(error.downcast_ref(), Some(BindError::InUse { .. })) => {
-            anyhow::bail!("{error}, with `http-port` in the configuration (docs/guide/networks.md)")
+            anyhow::bail!("{error}, with `http-port` in the configuration (docs/04-networking/04-racks.md)")
         }
         bound => bound,
     }
@@ -365,7 +365,7 @@ fn take_tunnel_address(config: &mut NodeConfig, has_ipv4: bool) -> anyhow::Resul
     let name = &config.interface;
     ensure!(
         has_ipv4,
-        "a fabric with `ipv4 = false` cannot be joined through {name}: see docs/guide/remote.md"
+        "a fabric with `ipv4 = false` cannot be joined through {name}: see docs/04-networking/08-remote.md"
     );
     let present = || {
         let index = nix::net::if_::if_nametoindex(name.as_str()).ok()?;

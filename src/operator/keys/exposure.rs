@@ -86,14 +86,14 @@ impl Exposure {
         if self.has_list {
             lines.push(
                 "first the keys of the list, with which that computer can still join: see \"After a theft\" in \
-                 docs/guide/private-fabric.md"
+                 docs/07-security/04-members.md"
                     .to_owned(),
             );
         }
         if self.has_admission_key {
             lines.push(
                 "first the admission key, with which that computer can still join: see \"After a theft\" in \
-                 docs/guide/private-fabric.md"
+                 docs/07-security/04-members.md"
                     .to_owned(),
             );
         }

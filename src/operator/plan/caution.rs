@@ -18,7 +18,7 @@ pub enum Caution {
     /// For firmware with the fabric's own keys.
     OwnKeys(Flaw),
     /// For those of these machines whose firmware has the factory's keys.
-    #[display("with the factory's Secure Boot keys, {} {_1} (docs/guide/factory-keys.md).", _0.names())]
+    #[display("with the factory's Secure Boot keys, {} {_1} (docs/07-security/06-factory-keys.md).", _0.names())]
     FactoryKeys(Cohort, Risk),
 }
 

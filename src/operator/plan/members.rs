@@ -41,17 +41,17 @@ pub enum Note {
     AdmittedAgain { name: String, why: String },
     #[display(
         "Warning: every member could read the keys of all listed machines. If this one is in the wrong hands, see \
-         \"After a theft\" in docs/guide/private-fabric.md."
+         \"After a theft\" in docs/07-security/04-members.md."
     )]
     KnewKeysOfList,
     #[display(
         "Note: every member has the key that admits machines. If root on this one is in the wrong hands, see \
-         \"After a theft\" in docs/guide/private-fabric.md."
+         \"After a theft\" in docs/07-security/04-members.md."
     )]
     KnewAdmissionKey,
     #[display(
         "Warning: the old machine could read the keys of all listed machines. If it is in the wrong hands, see \
-         \"After a theft\" in docs/guide/private-fabric.md"
+         \"After a theft\" in docs/07-security/04-members.md"
     )]
     PredecessorKnewKeysOfList,
     #[display(

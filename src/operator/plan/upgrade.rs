@@ -4,7 +4,7 @@
 //! 2. Trials reboot one machine of each architecture into them, and the machines whose nodes cannot hand over.
 //! 3. One change switches the versions to the new builds, and starts the handover of all other nodes.
 //!
-//! `docs/design/upgrade.md` has the reasons.
+//! `docs/internals/upgrade.md` has the reasons.
 
 mod fleet;
 mod handover;

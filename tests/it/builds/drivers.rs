@@ -141,25 +141,25 @@ fn the_build_names_missing_firmware_and_its_package() {
 
 #[test]
 fn the_recipes_for_real_machines_install_the_firmware_that_the_guide_lists() {
-    let guide = include_str!("../../../docs/guide/drivers.md");
+    let guide = include_str!("../../../docs/02-images/04-drivers.md");
     let rows = guide.lines().filter(|line| line.starts_with('|'));
     let packages: Vec<_> =
         rows.flat_map(|row| row.split('`')).filter(|it| it.starts_with("firmware-")).collect();
     assert!(packages.contains(&"firmware-bnx2x"), "{packages:?}");
     for page in [
         include_str!("../../../README.md"),
-        include_str!("../../../docs/guide/first-boot.md"),
-        include_str!("../../../docs/guide/images.md"),
+        include_str!("../../../docs/01-getting-started/01-first-boot.md"),
+        include_str!("../../../docs/02-images/02-recipes.md"),
     ] {
         for name in packages.iter().chain(&["non-free-firmware"]) {
             assert!(page.contains(&format!("\"{name}\"")), "{name} is not in {:?}", page.lines().next());
         }
     }
     for file in [
-        include_str!("../../../docs/guide/containers/rocky.Containerfile"),
-        include_str!("../../../docs/guide/containers/rocky10.Containerfile"),
-        include_str!("../../../docs/guide/containers/alma.Containerfile"),
-        include_str!("../../../docs/guide/containers/ubuntu.Containerfile"),
+        include_str!("../../../docs/examples/containers/rocky.Containerfile"),
+        include_str!("../../../docs/examples/containers/rocky10.Containerfile"),
+        include_str!("../../../docs/examples/containers/alma.Containerfile"),
+        include_str!("../../../docs/examples/containers/ubuntu.Containerfile"),
     ] {
         assert!(file.contains(" linux-firmware "), "{file}");
     }

@@ -179,7 +179,7 @@ fn mistakes_are_reported_before_anything_is_fetched() {
         "suite = 'bookworm'\nname = 'NO!'\nversion = '1'",
     ];
     assert_snapshot!(recipes.map(refused).concat());
-    for page in ["README.md", "docs/guide/first-boot.md"] {
+    for page in ["README.md", "docs/01-getting-started/01-first-boot.md"] {
         let recipe = block_with(page, "suite = ");
         let line = 1 + recipe.lines().position(|line| line.contains("AAAA…")).unwrap();
         let key = refused(&recipe);

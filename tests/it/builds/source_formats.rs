@@ -230,6 +230,6 @@ fn every_example_that_installs_a_package_reads_the_lists_first() {
 
 #[test]
 fn the_guide_shows_the_containerfile_that_is_tried() {
-    let file = include_str!("../../../docs/guide/containers/rocky.Containerfile");
-    has(include_str!("../../../docs/guide/enterprise-linux.md"), &[file]);
+    let file = include_str!("../../../docs/examples/containers/rocky.Containerfile");
+    has(include_str!("../../../docs/02-images/06-enterprise-linux.md"), &[file]);
 }

@@ -1,4 +1,4 @@
-//! `docs/guide/accounts.md`. The real `getent` judges, and a small module stands in for sssd and nss-altfiles.
+//! `docs/03-configuration/03-users.md`. The real `getent` judges, and a small module stands in for sssd and nss-altfiles.
 
 use std::fs;
 use std::os::unix::fs::MetadataExt;
@@ -9,7 +9,7 @@ use testkit::built_root::{EMPTY_PROGRAM, Machine, Site};
 use testkit::parts::run;
 use testkit::{TIMEOUT, eventually};
 
-const PAGE: &str = "docs/guide/accounts.md";
+const PAGE: &str = "docs/03-configuration/03-users.md";
 const NODE: &str = "\n[node.n1]\nmac = '52:54:00:00:00:11'\naddress = '10.77.0.11'\n";
 const USERS: &str = "ann:secret:71001:71000:Ann:/home/ann:/bin/sh\napp:*:71002:71000::/:/bin/sh\n";
 

@@ -1,4 +1,4 @@
-//! The computer of `docs/guide/first-boot.md`: the default directories, a strict umask, and a user who sometimes forgets sudo.
+//! The computer of `docs/01-getting-started/01-first-boot.md`: the default directories, a strict umask, and a user who sometimes forgets sudo.
 
 mod messages;
 mod ssh;

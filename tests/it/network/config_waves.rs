@@ -1,4 +1,4 @@
-//! `config set --waves`, as `docs/guide/waves.md` describes it. `team/waves.rs` has a second operator and old nodes.
+//! `config set --waves`, as `docs/06-operations/03-waves.md` describes it. `team/waves.rs` has a second operator and old nodes.
 
 use std::fs;
 
@@ -47,7 +47,7 @@ fn boot(name: &'static str, configuration: &str) -> anyhow::Result<Option<(Site,
 
 /// Returns the words of a command that the guide shows.
 fn command_of_guide(words: &str) -> String {
-    let block = block_with("docs/guide/waves.md", words);
+    let block = block_with("docs/06-operations/03-waves.md", words);
     let line = block.lines().find(|line| line.contains(words)).unwrap();
     line.trim_start_matches("bootfabric ").replace(" cluster ", " configuration --yes ")
 }

@@ -1,4 +1,4 @@
-//! `docs/guide/health.md`: the log of a kernel's crash reaches `explain` on another node.
+//! `docs/06-operations/11-health.md`: the log of a kernel's crash reaches `explain` on another node.
 
 use std::fs;
 use std::time::{Duration, SystemTime};

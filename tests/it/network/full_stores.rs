@@ -1,4 +1,4 @@
-//! `docs/guide/operations.md`, `disks.md`: stores that fill up over the years.
+//! `docs/05-storage/06-store.md`, `disks.md`: stores that fill up over the years.
 
 mod full_disk;
 mod installed;

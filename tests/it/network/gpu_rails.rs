@@ -1,4 +1,4 @@
-//! The rails and the rollout of `docs/guide/gpus.md`. The cards are veths, which `/sys` shows at PCI addresses.
+//! The rails and the rollout of `docs/08-integrations/06-gpus.md`. The cards are veths, which `/sys` shows at PCI addresses.
 
 use std::fs;
 use std::os::unix::fs::symlink;
@@ -13,7 +13,7 @@ use testkit::parts::has;
 use testkit::parts::run;
 use testkit::{TIMEOUT, eventually};
 
-pub(crate) const PAGE: &str = "docs/guide/gpus.md";
+pub(crate) const PAGE: &str = "docs/08-integrations/06-gpus.md";
 const NODE: &str = "[node.g01]\nmac = '52:54:00:00:00:11'\naddress = '10.77.0.11'\n";
 /// Prints all that the node sets. The indexes of interfaces may change.
 const SETTINGS: &str = "{ ip -o link | grep -o '[a-z0-9]*@.* mtu [0-9]*' | sed 's/@[^:]*//'; ip -br -4 address | sed 's/@[^ ]*//'; \

@@ -20,7 +20,7 @@ use testkit::link::{CLIENTS, Farm, Link, Node, PXE_CLIENT, packet};
 use testkit::operator::{ORIGIN, Operator, each, get, release_for};
 use testkit::{TIMEOUT, eventually};
 
-const SERVERS: &str = "docs/guide/servers.md";
+const SERVERS: &str = "docs/06-operations/06-servers.md";
 /// The hardware address of a replacement: that of client 7 of a [`Farm`].
 const NEW_MAC: &str = "02:bf:00:00:00:07";
 

@@ -1,4 +1,4 @@
-//! The health check of `docs/guide/health.md`, in an image and in the configuration.
+//! The health check of `docs/06-operations/11-health.md`, in an image and in the configuration.
 
 use std::fs;
 
@@ -8,7 +8,7 @@ use testkit::built_root::Site;
 
 use crate::repository::manual::block_with;
 
-const PAGE: &str = "docs/guide/health.md";
+const PAGE: &str = "docs/06-operations/11-health.md";
 const CHECK: &str = "/etc/bootfabric/health.d/10-gpus";
 /// The start of the example, in the only block that has it.
 const EXAMPLE: &str = "[group.gpu]";

@@ -143,7 +143,7 @@ fn measure_newcomer(cluster: &mut Members, number: u8) -> anyhow::Result<()> {
     Ok(())
 }
 
-/// Prints the figures of `docs/benchmarks.md`.
+/// Prints the figures of `docs/internals/benchmarks.md`.
 #[test]
 #[ignore = "bench: how soon 200 nodes agree; takes 25 minutes"]
 fn soak_two_hundred_nodes_agree_after_deaths_a_split_and_a_power_cycle() -> anyhow::Result<()> {

@@ -13,7 +13,7 @@ use testkit::built_root::Site;
 use testkit::eventually;
 use testkit::link::*;
 
-const PAGE: &str = "docs/guide/monitor.md";
+const PAGE: &str = "docs/06-operations/10-monitoring.md";
 
 /// Files as scripts write them, and whether each is valid.
 const FILES: [(&str, bool); 18] = [
@@ -73,7 +73,7 @@ fn prometheus_finds_all_machines_while_one_source_is_off() -> anyhow::Result<()>
         .replace("10.77.0.103", &nodes[1].address.to_string())
         .replace("\"}", "\", refresh_interval: 1s}");
     std::fs::write(directory.join("prometheus.yml"), config + "global: {scrape_interval: 1s}\n")?;
-    std::fs::write(directory.join("alerts.yml"), include_str!("../../../docs/guide/alerts.yml"))?;
+    std::fs::write(directory.join("alerts.yml"), include_str!("../../../docs/examples/alerts.yml"))?;
     let mut prometheus = monitor.command("prometheus");
     prometheus.args([
         "--config.file=prometheus.yml",
@@ -131,7 +131,7 @@ fn the_unit_of_the_guide_adds_its_metrics_to_those_of_a_machine() -> anyhow::Res
         "[Install]\nWantedBy=multi-user.target\n",
     )?;
     site.build("node")?;
-    site.configure(&block_with("docs/guide/metrics.md", "raid.service"))?;
+    site.configure(&block_with("docs/06-operations/10-monitoring.md", "raid.service"))?;
     site.up()?;
     let machine = site.boot("n1", 11)?;
 

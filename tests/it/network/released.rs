@@ -1,7 +1,7 @@
 //! What was released keeps working: its interface, what it stored, and its nodes beside new ones.
 //!
 //! `tests/released/` has a directory for each release, which the released program itself has filled.
-//! `docs/contributing.md` says how to add one.
+//! `docs/internals/contributing.md` says how to add one.
 
 mod beside;
 pub(crate) mod interface;

@@ -1,4 +1,4 @@
-//! `docs/guide/roots.md`: a machine with `bootfabric.root-cache` reads its root from other nodes, which keep it.
+//! `docs/05-storage/02-roots.md`: a machine with `bootfabric.root-cache` reads its root from other nodes, which keep it.
 
 mod device;
 
@@ -27,7 +27,7 @@ const READ_BYTES: usize = 256 << 10;
 
 /// Returns the guide's group with the smallest cache, and the machine `small` in it.
 fn configuration(small: &Host) -> String {
-    let block = block_with("docs/guide/roots.md", "root-cache=512M");
+    let block = block_with("docs/05-storage/02-roots.md", "root-cache=512M");
     let group = block.replace("512M", &format!("{CACHE_MIB}M"));
     format!(
         "all.image = 'node'\nnode.n1 = {{mac = '{}', group = 'small', image = 'big'}}\n{group}",

@@ -406,7 +406,7 @@ fn the_commands_for_slurm_keep_what_an_administrator_has_decided() -> anyhow::Re
 
 #[test]
 fn slurm_reads_the_file_that_the_guide_makes_of_measured_hardware() -> anyhow::Result<()> {
-    const GUIDE: &str = "docs/guide/slurm.md";
+    const GUIDE: &str = "docs/08-integrations/05-slurm.md";
     let Some(link) = Link::new("slurm-guide")? else { return Ok(()) };
     let operator = link.operator_with_image("")?;
     let origin = operator.up(&link, "origin", 1)?;

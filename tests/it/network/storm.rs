@@ -2,7 +2,7 @@
 //!
 //! A round draws some rows of [`actions::ACTIONS`]. Then the faults pause, and each row of [`checks::CHECKS`] compares the
 //! fabric with the truth. The last round ends with a [`power_failure`].
-//! `docs/contributing.md` lists the environment variables.
+//! `docs/internals/contributing.md` lists the environment variables.
 
 mod actions;
 mod checks;

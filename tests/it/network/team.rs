@@ -1,4 +1,4 @@
-//! `docs/guide/team.md`: two operators and a CI job never undo each other.
+//! `docs/07-security/03-keys.md`: two operators and a CI job never undo each other.
 
 mod conflicts;
 mod cut_off;

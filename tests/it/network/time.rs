@@ -1,4 +1,4 @@
-//! `docs/guide/time.md` and the fault `clock`. No machine may set this computer's clock, so other nodes have the wrong time.
+//! `docs/03-configuration/06-time.md` and the fault `clock`. No machine may set this computer's clock, so other nodes have the wrong time.
 
 use std::fs;
 use std::io::{BufRead, BufReader, Write};
@@ -18,7 +18,7 @@ use testkit::operator::ORIGIN;
 use testkit::parts::{done, run};
 use testkit::{TIMEOUT, eventually};
 
-const PAGE: &str = "docs/guide/time.md";
+const PAGE: &str = "docs/03-configuration/06-time.md";
 const HOUR: i64 = 3600;
 /// The lines of Debian's file that concern the group.
 const CHRONY_CONF: &str = "sourcedir /etc/chrony/sources.d\nmakestep 1 3\n";

@@ -1,4 +1,4 @@
-//! `docs/guide/security.md`: a user on a machine, a member whose root is lost, and the computer of a revoked key.
+//! `docs/07-security/02-threats.md`: a user on a machine, a member whose root is lost, and the computer of a revoked key.
 //!
 //! `vm/user.rs` repeats the user's attempts on a booted Debian.
 

@@ -188,7 +188,7 @@ fn a_program_that_fails_stops_at_the_first_machine_that_gets_it() -> anyhow::Res
     Ok(())
 }
 
-/// Follows `docs/guide/upgrades.md` for a cluster with a finished rollout and a pinned machine.
+/// Follows `docs/06-operations/14-upgrades.md` for a cluster with a finished rollout and a pinned machine.
 fn from_the_last_release(name: &str, private: bool) -> anyhow::Result<()> {
     let options = Options { private, program: Some(last_release()?), ..Options::default() };
     let Some(mut site) = Site::new(name, &options)? else { return Ok(()) };

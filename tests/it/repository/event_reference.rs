@@ -1,4 +1,4 @@
-//! The docs agree with the code. The unit tests of the node check the routes and metrics of `docs/reference.md`.
+//! The docs agree with the code. The unit tests of the node check the routes and metrics of `docs/10-reference/04-routes.md`.
 
 use std::collections::BTreeSet;
 use std::fs;
@@ -9,7 +9,7 @@ use serde_json::{Value, json};
 
 use crate::network::released::interface::events;
 
-const PAGE: &str = include_str!("../../../docs/reference.md");
+const PAGE: &str = include_str!("../../../docs/10-reference/04-routes.md");
 
 #[test]
 fn the_reference_lists_exactly_the_events_and_their_fields() {

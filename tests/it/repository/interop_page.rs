@@ -1,4 +1,4 @@
-//! Generates docs/design/interop.md: each line of tests/interop.txt with the tests whose names contain its id.
+//! Generates docs/internals/interop.md: each line of tests/interop.txt with the tests whose names contain its id.
 //!
 //! `BOOTFABRIC_WRITE_DOCS=1 cargo test --test it interop` writes the page. Without the variable the test fails if the
 //! page is outdated.
@@ -105,7 +105,7 @@ fn page(table: &str, tests: &BTreeMap<String, Vec<String>>) -> String {
 fn the_matrix_is_up_to_date() {
     let root = Path::new(env!("CARGO_MANIFEST_DIR"));
     let table = std::fs::read_to_string(root.join("tests/interop.txt")).unwrap();
-    crate::repository::manual::check_generated("docs/design/interop.md", &page(&table, &tests()));
+    crate::repository::manual::check_generated("docs/internals/interop.md", &page(&table, &tests()));
 }
 
 #[test]

@@ -133,7 +133,7 @@ fn the_reference_of_commands_is_up_to_date() {
     }
     page += &format!("```\n{commands}");
     assert!(page.contains("### bootfabric lab fault link"));
-    check_generated("docs/commands.md", &page);
+    check_generated("docs/10-reference/01-commands.md", &page);
 }
 
 /// Describes the values that a schema allows.
@@ -174,7 +174,7 @@ fn fields(schema: &Value, base: &Value) -> String {
 fn the_reference_of_configuration_fields_is_up_to_date() {
     let schema: Value = serde_json::from_str(&output(&["config", "schema"])).unwrap();
     let mut page = "# Configuration fields\n\nThis page is generated from `bootfabric config schema`. \
-                    [Configuration](guide/config.md) has examples.\n\n"
+                    [Machines and groups](../03-configuration/02-machines.md) has examples.\n\n"
         .to_owned();
     page += &fields(&schema, &Value::Null);
     for (name, definition) in schema["definitions"].as_object().unwrap() {
@@ -188,7 +188,7 @@ fn the_reference_of_configuration_fields_is_up_to_date() {
             fields(definition, &schema["definitions"][base.unwrap_or_default()])
         );
     }
-    check_generated("docs/fields.md", &page);
+    check_generated("docs/10-reference/02-fields.md", &page);
 }
 
 /// Returns the files below `directory` whose names have this `ending`.
@@ -275,6 +275,6 @@ fn the_pages_that_the_program_names_exist() {
         .map(|word| word.trim_end_matches('.'));
     let pages: BTreeSet<&str> =
         words.filter(|word| word.starts_with("docs/") && word.ends_with(".md")).collect();
-    assert!(pages.contains("docs/guide/images.md"));
+    assert!(pages.contains("docs/02-images/02-recipes.md"));
     pages.iter().for_each(|page| assert!(root().join(page).exists(), "{page}"));
 }

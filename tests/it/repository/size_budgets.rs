@@ -91,7 +91,7 @@ fn the_program_stays_small() -> anyhow::Result<()> {
     let bytes = fs::metadata(this_program())?.len();
     ensure!(
         bytes <= PROGRAM,
-        "the program has {bytes} bytes: see \"Keep the program small\" in docs/contributing.md"
+        "the program has {bytes} bytes: see \"Keep the program small\" in docs/internals/contributing.md"
     );
     Ok(())
 }

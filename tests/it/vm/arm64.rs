@@ -243,7 +243,7 @@ fn the_recipe_of_the_guide_works_on_arm64_with_one_option() -> anyhow::Result<()
         this_program(),
         "image",
         "build",
-        &format!("{SOURCES}/docs/guide/lab/base.toml"),
+        &format!("{SOURCES}/docs/examples/lab/base.toml"),
         "--arch",
         "arm64",
     ]);

@@ -1,4 +1,4 @@
-//! `docs/guide/ceph.md`. The OSDs run in virtual machines, the monitor and the manager in a host of the lab.
+//! `docs/08-integrations/08-ceph.md`. The OSDs run in virtual machines, the monitor and the manager in a host of the lab.
 
 use std::path::PathBuf;
 
@@ -9,7 +9,7 @@ use super::guide::{Guide, Server, root_with};
 use testkit::cluster::MachineNode;
 use testkit::eventually;
 
-const PAGE: &str = include_str!("../../../docs/guide/ceph.md");
+const PAGE: &str = include_str!("../../../docs/08-integrations/08-ceph.md");
 /// The server calls them for other machines, so it hides the directories of its own daemons.
 const FUNCTIONS: &str =
     concat!("mount -t tmpfs none /var/lib/ceph\n", include_str!("../../../src/operator/request/ceph.sh"));

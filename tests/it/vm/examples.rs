@@ -1,4 +1,4 @@
-//! Two examples of `docs/guide/lab.md` run as they are printed. `crate::repository::manual` checks the files of all of them.
+//! Two examples of `docs/01-getting-started/04-lab.md` run as they are printed. `crate::repository::manual` checks the files of all of them.
 
 use std::fs;
 use std::process::Command;
@@ -9,7 +9,7 @@ use testkit::this_program;
 
 fn run(example: &str) {
     let directory = tempfile::tempdir_in("/tmp").unwrap();
-    for file in files("docs/guide/lab", "*") {
+    for file in files("docs/examples/lab", "*") {
         fs::copy(&file, directory.path().join(file.file_name().unwrap())).unwrap();
     }
     let script = format!("{example}.steps");

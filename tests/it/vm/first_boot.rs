@@ -1,4 +1,4 @@
-//! A user follows `docs/guide/first-boot.md` on a laptop with Debian 13, NetworkManager and ufw.
+//! A user follows `docs/01-getting-started/01-first-boot.md` on a laptop with Debian 13, NetworkManager and ufw.
 //!
 //! The commands and the recipe come from the guide's blocks, and the program comes from the `.deb`. The laptop runs all of
 //! them but one: **`image build` runs on the test's own computer**, in a copy of the directory that `init` has made on the
@@ -22,7 +22,7 @@ use testkit::cluster::assets::RootKind;
 use testkit::cluster::{Boot, Cluster, STEP_DEADLINE};
 use testkit::eventually;
 
-/// The command for a `.deb`, from the table in `docs/guide/install.md`.
+/// The command for a `.deb`, from the table in `docs/01-getting-started/02-install.md`.
 const INSTALL: &str = "sudo apt-get install ./bootfabric_*.deb";
 const FABRIC_DIRECTORY: &str = "/var/lib/bootfabric";
 /// What `up` prints when machines can boot.
@@ -53,7 +53,7 @@ fn a_laptop_with_network_manager_and_ufw_follows_the_first_boot_guide_and_stays_
 
 /// Returns the guide's first block that contains `words`.
 fn block(words: &str) -> String {
-    block_with("docs/guide/first-boot.md", words)
+    block_with("docs/01-getting-started/01-first-boot.md", words)
 }
 
 /// Returns the guide's first command that contains `words`, without its comment.
@@ -71,7 +71,7 @@ fn fill_in(text: &str, example: &str, own: &str) -> anyhow::Result<String> {
 
 fn install(cluster: &Cluster, laptop: &Laptop<'_>) -> anyhow::Result<()> {
     ensure!(
-        include_str!("../../../docs/guide/install.md").contains(INSTALL),
+        include_str!("../../../docs/01-getting-started/02-install.md").contains(INSTALL),
         "the guide has another command"
     );
     let packages = cluster.lab().directory().join("packages");

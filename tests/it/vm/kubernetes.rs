@@ -1,4 +1,4 @@
-//! `docs/guide/kubernetes.md`. The worker is a virtual machine, and the control plane runs in a host of the lab.
+//! `docs/08-integrations/07-kubernetes.md`. The worker is a virtual machine, and the control plane runs in a host of the lab.
 
 use std::fs;
 use std::path::{Path, PathBuf};
@@ -12,7 +12,7 @@ use super::roots::make_sleeper;
 use testkit::cluster::assets::RootKind;
 use testkit::eventually;
 
-const PAGE: &str = include_str!("../../../docs/guide/kubernetes.md");
+const PAGE: &str = include_str!("../../../docs/08-integrations/07-kubernetes.md");
 const FUNCTIONS: &str = include_str!("../../../src/operator/request/kubernetes.sh");
 const DISK: [(&str, &str); 1] = [("state", "S4EWNX0R")];
 

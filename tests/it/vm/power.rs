@@ -135,7 +135,7 @@ fn bmcs_name_and_boot_machines_and_slurm_switches_an_idle_one_off() {
         let fill = |text: String, (word, path): &(&str, PathBuf)| text.replace(word, path.to_str().unwrap());
         operator.write(name, places.iter().fold(text.to_owned(), fill));
     }
-    let mut programs = include_str!("../../../docs/guide/power.md").split("```sh\n").skip(1);
+    let mut programs = include_str!("../../../docs/06-operations/08-power.md").split("```sh\n").skip(1);
     for name in ["suspend-nodes", "resume-nodes"] {
         operator.write(name, programs.next().unwrap().split_once("```").unwrap().0);
         operator.shell(&format!("chmod +x {name}"));

@@ -31,7 +31,7 @@ fn machines_wait_for_kea_when_an_installed_one_starts_first() -> anyhow::Result<
         return Ok(());
     };
     let home = cluster.make_disk_home("operator", "")?;
-    let of_guide = block_with("docs/guide/your-network.md", "dhcp = \"site\"");
+    let of_guide = block_with("docs/04-networking/01-basics.md", "dhcp = \"site\"");
     let machines =
         format!("[node.a]\nmac = '{INSTALLED}'\naddress = '10.77.0.11'\n[node.b]\nmac = '{BARE}'\n");
     let file = home.with_file_name("cluster.toml");

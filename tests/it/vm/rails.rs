@@ -1,4 +1,4 @@
-//! `docs/guide/gpus.md` on a machine with two NUMA nodes and nine cards, whose driver is loaded again.
+//! `docs/08-integrations/06-gpus.md` on a machine with two NUMA nodes and nine cards, whose driver is loaded again.
 
 use std::fs;
 

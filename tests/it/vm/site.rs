@@ -11,8 +11,8 @@ use tempfile::TempDir;
 use testkit::cluster::assets::{Assets, RootKind};
 use testkit::this_program;
 
-const LAB: &str = include_str!("../../../docs/guide/lab/site.toml");
-const STEPS: &str = include_str!("../../../docs/guide/lab/site.steps");
+const LAB: &str = include_str!("../../../docs/examples/lab/site.toml");
+const STEPS: &str = include_str!("../../../docs/examples/lab/site.steps");
 /// The line of the guide's lab that names its image.
 const RECIPE: &str = "source = \"base.toml\"";
 /// One more machine, for whose card the image has no driver. Its fixed version keeps it out of the rollout.

@@ -133,7 +133,7 @@ impl StandIn {
         let root = tempfile::tempdir_in(out.parent().context("no directory")?)?;
         let policy = match self {
             Self::Packages => {
-                r#"cp "$SOURCES/docs/guide/containers/bootfabric.cil" tmp
+                r#"cp "$SOURCES/docs/examples/containers/bootfabric.cil" tmp
                 chroot . semodule --noreload --install /tmp/bootfabric.cil"#
             }
             // The guide's `Containerfile` runs it.

@@ -1,4 +1,4 @@
-//! `docs/guide/state.md`, with etcd, mdadm and three container runtimes.
+//! `docs/05-storage/04-state.md`, with etcd, mdadm and three container runtimes.
 
 use std::fs;
 
@@ -7,7 +7,7 @@ use testkit::eventually;
 
 use super::guide::{Guide, containers_root, output};
 
-const PAGE: &str = include_str!("../../../docs/guide/state.md");
+const PAGE: &str = include_str!("../../../docs/05-storage/04-state.md");
 const SERIAL: &str = "S4EWNX0R";
 /// Runs a container with each runtime.
 const CONTAINERS: &str = "

@@ -1,4 +1,4 @@
-//! `docs/guide/time.md`, with three machines whose clocks differ by years.
+//! `docs/03-configuration/06-time.md`, with three machines whose clocks differ by years.
 
 use std::fs;
 use std::io::{BufRead, BufReader, Write};
@@ -12,7 +12,7 @@ use super::guide::{Guide, root_with};
 use testkit::cluster::MachineNode;
 use testkit::eventually;
 
-const PAGE: &str = include_str!("../../../docs/guide/time.md");
+const PAGE: &str = include_str!("../../../docs/03-configuration/06-time.md");
 /// An ordinary service that records when it starts.
 const SERVICE: &str = r#"all.units.first.text = """
 [Service]

@@ -1,4 +1,4 @@
-//! An ordinary user of a booted Debian tries each row of "A user on a node" in `docs/guide/security.md`.
+//! An ordinary user of a booted Debian tries each row of "A user on a node" in `docs/07-security/02-threats.md`.
 
 use anyhow::ensure;
 use serde_json::Value;

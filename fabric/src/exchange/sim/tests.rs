@@ -247,10 +247,10 @@ fn a_busy_rack_replaces_an_importer_that_dies_or_lies() {
     }
 }
 
-/// Uses parameters measured on shaped links: see `docs/design/simulator.md`.
+/// Uses parameters measured on shaped links: see `docs/internals/simulator.md`.
 #[test]
 fn the_model_predicts_sixteen_real_nodes() {
-    // The median of five runs: docs/design/simulator.md.
+    // The median of five runs: docs/internals/simulator.md.
     const REAL: f64 = 1.16;
     let crowd = Scenario::flash_crowd(16, S, B50);
     let stretch = Scenario { headers: 66, start: 350_000, queue: 26_000, ..crowd }.run().last();

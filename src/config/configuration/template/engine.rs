@@ -106,7 +106,7 @@ impl Engine {
             | ErrorKind::UnknownTest
             | ErrorKind::UnknownFunction
             | ErrorKind::UnknownMethod) => {
-                format!("{kind}{detail}: docs/guide/templates.md lists what exists")
+                format!("{kind}{detail}: docs/03-configuration/07-templates.md lists what exists")
             }
             kind => format!("{kind}{detail}"),
         };

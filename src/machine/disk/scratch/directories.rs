@@ -224,7 +224,7 @@ impl Directory<'_> {
         let hidden: Vec<String> = hidden.map(|files| files.display().to_string()).collect();
         ensure!(
             hidden.is_empty(),
-            "it would hide the data in {}: move them as docs/guide/state.md shows",
+            "it would hide the data in {}: move them as docs/05-storage/04-state.md shows",
             hidden.join(" and ")
         );
         Ok(())

@@ -1,4 +1,4 @@
-// Follows /fleet.json, and continues with another node when one dies. docs/reference.md describes the fields.
+// Follows /fleet.json, and continues with another node when one dies. docs/10-reference/04-routes.md describes the fields.
 
 import { silence } from './dom.js';
 

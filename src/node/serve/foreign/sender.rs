@@ -30,7 +30,7 @@ impl NodeFiles {
         let why = format!("this node has seen no PXE request of {machine} at {client}");
         tracing::warn!(
             "the one-time boot of {machine} stays pending: {why}. If {machine} has that address, let its DHCP relay \
-             forward to a node, or set its `address` (docs/guide/foreign-images.md)"
+             forward to a node, or set its `address` (docs/02-images/08-third-party.md)"
         );
         Err(FileError::Forbidden(why))
     }

@@ -30,7 +30,7 @@ pub enum Link {
 pub enum Step {
     /// An operator types a command, and allows these harms.
     Run(usize, Command, &'static [Harm]),
-    /// The CI job runs the script of `docs/guide/deploy.md` with these files.
+    /// The CI job runs the script of `docs/07-security/07-ci.md` with these files.
     Deploy(Files),
     /// The link of a computer changes.
     Link(usize, Link),

@@ -55,7 +55,7 @@ fn a_recipe_has_all_options_and_its_pins_and_local_packages_count() -> anyhow::R
         return Ok(());
     }
     let operator = operator(REPOSITORY)?;
-    let pin = block_with("docs/guide/drivers.md", "Pin-Priority")
+    let pin = block_with("docs/02-images/04-drivers.md", "Pin-Priority")
         .replace("src:nvidia-* nvidia-* libnvidia-* libcuda*", "driver")
         .replace("595", "580");
     write_recipe(

@@ -114,7 +114,7 @@ fn errors_say_how_to_write_a_value() {
 #[test]
 fn the_example_in_the_guide_passes() {
     let operator = Operator::with_fabric("");
-    let page = include_str!("../../../../docs/guide/config.md");
+    let page = include_str!("../../../../docs/03-configuration/02-machines.md");
     for name in ["cluster/cluster.toml", "cluster/nodes.toml", "cluster/slurm.conf"] {
         let block = page.split_once(&format!("\n`{name}`")).unwrap().1.split("```").nth(1).unwrap();
         operator.write(name, block.split_once('\n').unwrap().1);

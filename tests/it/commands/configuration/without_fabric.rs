@@ -58,7 +58,7 @@ fn the_script_of_the_guide_checks_a_pull_request() {
         "git init -q; git add cluster; git -c user.name=ci -c user.email=ci@example.org commit -qm first
          git update-ref refs/remotes/origin/main HEAD",
     ));
-    let script = block_with("docs/guide/deploy.md", "config check");
+    let script = block_with("docs/07-security/07-ci.md", "config check");
 
     write("files.'/etc/motd'.text = 'hello'\n");
     has(&succeeded(&shell(&script)), &["/etc/motd", "n1"]);

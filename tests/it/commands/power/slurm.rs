@@ -11,7 +11,7 @@ use super::mock::{self, Mock, PASSWORD, Tls, Vendor};
 use super::{configure, store};
 use crate::repository::manual::block_with;
 
-const PAGE: &str = "docs/guide/power.md";
+const PAGE: &str = "docs/06-operations/08-power.md";
 
 #[test]
 fn the_scripts_of_the_guide_suspend_and_resume_a_list_of_nodes_without_a_question() {

@@ -15,7 +15,7 @@ use testkit::built_root::{Machine, Site};
 use testkit::parts::run;
 use testkit::{TIMEOUT, eventually};
 
-const PAGE: &str = "docs/guide/first-boot.md";
+const PAGE: &str = "docs/01-getting-started/01-first-boot.md";
 /// A machine that keeps its name at any address and with any MAC address.
 const N07: &str = "node.n07.uuid = '6f2a7c11-52c0-4f63-9f0b-1f3bb2f5a007'\n";
 /// The first line is that of Debian.
@@ -108,7 +108,7 @@ fn after_the_step_of_the_guide_ssh_finds_machines_by_name_across_reboots() -> an
     let _server = own_sshd(&laptop, &n07)?;
     logs_in(&laptop, "ssh root@n07", &n07)?;
 
-    let command = block_with("docs/guide/ssh.md", "KnownHostsCommand").replace("/usr/local/bin", "/run/bin");
+    let command = block_with("docs/08-integrations/02-ssh.md", "KnownHostsCommand").replace("/usr/local/bin", "/run/bin");
     let own_settings = format!("BatchMode yes\nHostName {}\nHostKeyAlias n07\n{command}", n07.address);
     fs::write(laptop.path("run/own_settings"), own_settings)?;
     logs_in(&laptop, "ssh -F /run/own_settings root@n07", &n07)?;

@@ -1,6 +1,6 @@
 //! Goes through every route and protocol of a node as somebody who is no member.
 //!
-//! The routes come from `docs/reference.md`. A test of the node keeps that table complete, and its "members only" true.
+//! The routes come from `docs/10-reference/04-routes.md`. A test of the node keeps that table complete, and its "members only" true.
 
 use std::fs;
 use std::io::{Read, Write};
@@ -25,7 +25,7 @@ const ROUTER: &str = "172.20.0.254/24";
 
 /// Returns each route with whether only members get it.
 fn routes() -> Vec<(&'static str, bool)> {
-    let rows = include_str!("../../../../docs/reference.md").lines().filter(|line| line.starts_with("| `/"));
+    let rows = include_str!("../../../../docs/10-reference/04-routes.md").lines().filter(|line| line.starts_with("| `/"));
     let of_row = |row: &'static str| {
         let names = row.split(" | ").next().unwrap().split('`').skip(1).step_by(2);
         names.map(move |name| (name, row.contains("members only")))

@@ -1,4 +1,4 @@
-//! Executes `docs/guide/move-in.md` and `leave.md` with the real dnsmasq, Kea and dhcpd, and checks who boots each
+//! Executes `docs/04-networking/03-existing-dhcp.md` and `leave.md` with the real dnsmasq, Kea and dhcpd, and checks who boots each
 //! machine.
 
 use std::collections::BTreeSet;
@@ -17,8 +17,8 @@ use testkit::link::{Farm, Link, PXE_CLIENT, RETRY, packet, put_image};
 use testkit::operator::Operator;
 
 const PAGES: &str = concat!(
-    include_str!("../../../../docs/guide/move-in.md"),
-    include_str!("../../../../docs/guide/leave.md")
+    include_str!("../../../../docs/04-networking/03-existing-dhcp.md"),
+    include_str!("../../../../docs/06-operations/16-leave.md")
 );
 const OLD: Ipv4Addr = Ipv4Addr::new(192, 168, 50, 2);
 const NODE: Ipv4Addr = Ipv4Addr::new(192, 168, 50, 5);

@@ -1,4 +1,4 @@
-//! `docs/guide/ceph.md`. The machine `s1` has two OSDs and one daemon of each other kind, and `s2` has one OSD.
+//! `docs/08-integrations/08-ceph.md`. The machine `s1` has two OSDs and one daemon of each other kind, and `s2` has one OSD.
 
 use std::fs;
 use std::process::Command;
@@ -8,7 +8,7 @@ use crate::repository::manual::block_with;
 use testkit::built_root::{EMPTY_PROGRAM, Machine, Site};
 use testkit::parts::run;
 
-const PAGE: &str = "docs/guide/ceph.md";
+const PAGE: &str = "docs/08-integrations/08-ceph.md";
 const DAEMONS: &str = concat!(
     r#"{"mon":{"m1":["a"],"m2":["b"],"s1":["c"]},"osd":{"s1":[0,1],"s2":[10]},"#,
     r#""mds":{"s10":["fs.a"],"s1":["fs.b"]},"mgr":{"m1":["x"],"s1":["y"]}}"#

@@ -1,4 +1,4 @@
-//! `docs/guide/kubernetes.md`, with a case for each row of its table.
+//! `docs/08-integrations/07-kubernetes.md`, with a case for each row of its table.
 
 use std::fs;
 
@@ -9,7 +9,7 @@ use super::{BUSY, Commands, names, put, remove, rollout_of, set, wait_for_repeat
 use crate::repository::manual::block_with;
 use testkit::built_root::{EMPTY_PROGRAM, Machine, Site};
 
-const PAGE: &str = "docs/guide/kubernetes.md";
+const PAGE: &str = "docs/08-integrations/07-kubernetes.md";
 const PODS: [(&str, &str); 3] =
     [("pods/cache", "empty-dir"), ("pods/proxy", "daemon-set"), ("pods/web", "plain")];
 const IN_SERVICE: [&str; 0] = [];

@@ -1,4 +1,4 @@
-//! `docs/guide/factory-keys.md`: a built image boots through its distribution's shim and GRUB.
+//! `docs/07-security/06-factory-keys.md`: a built image boots through its distribution's shim and GRUB.
 
 use std::fs;
 use std::path::Path;

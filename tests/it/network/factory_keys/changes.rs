@@ -1,4 +1,4 @@
-//! `docs/guide/factory-keys.md`: a command warns if it gives machines loaders that their firmware may refuse.
+//! `docs/07-security/06-factory-keys.md`: a command warns if it gives machines loaders that their firmware may refuse.
 
 use std::fs;
 

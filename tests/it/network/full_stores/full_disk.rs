@@ -1,4 +1,4 @@
-//! `docs/guide/operations.md`: commands and the node on a full disk.
+//! `docs/05-storage/06-store.md`: commands and the node on a full disk.
 
 use std::fs::{self, File};
 use std::io;

@@ -1,4 +1,4 @@
-//! `docs/guide/disks.md`: an installed disk follows the fabric's version.
+//! `docs/05-storage/05-disks.md`: an installed disk follows the fabric's version.
 //!
 //! The disk is a loop device. The test starts what GRUB's code reads on it; `vm::disk` lets firmware do that.
 

@@ -1,4 +1,4 @@
-//! `docs/guide/state.md`: kept data keep their owner.
+//! `docs/05-storage/04-state.md`: kept data keep their owner.
 
 use std::fs;
 use std::os::unix::fs::{FileExt, PermissionsExt, chown};
@@ -35,7 +35,7 @@ fn a_version_that_changes_the_owner_of_kept_data_is_refused_and_the_remedy_works
     let build = format!("image build {PARTS} --fast --name node");
     write_services(&operator, &[("etcd", 101)])?;
     operator.done(&build)?;
-    operator.set_configuration(&block_with("docs/guide/state.md", "[node.db1.scratch.state]"))?;
+    operator.set_configuration(&block_with("docs/05-storage/04-state.md", "[node.db1.scratch.state]"))?;
     operator.up_on(&link.host("origin", &format!("{ORIGIN}/25"))?)?;
 
     write_services(&operator, &[("chrony", 101), ("etcd", 1002)])?;

@@ -1,4 +1,4 @@
-//! `docs/guide/addresses.md`: the fabric's own subnet grows, or moves.
+//! `docs/04-networking/02-addresses.md`: the fabric's own subnet grows, or moves.
 
 use anyhow::ensure;
 

@@ -1,4 +1,4 @@
-//! The way of `docs/guide/ipv6.md`, from its first block to the boot script.
+//! The way of `docs/04-networking/06-ipv6.md`, from its first block to the boot script.
 
 use anyhow::ensure;
 use model::families::{Families, Prefix};
@@ -17,7 +17,7 @@ fn the_guides_prefix_makes_a_running_node_boot_machines_over_ipv6() -> anyhow::R
     let node = site.up(site.host("origin")?)?;
     let client = site.host("client")?;
     let later = node.host.events().from_now();
-    site.operator.set_configuration(&block_with("docs/guide/ipv6.md", "ipv6 = \"fd77::/64\""))?;
+    site.operator.set_configuration(&block_with("docs/04-networking/06-ipv6.md", "ipv6 = \"fd77::/64\""))?;
     later.wait_for_name("node-started", TIMEOUT)?;
     site.wait_for_peers(0)?;
     let prefix: Prefix = "fd77::/64".parse()?;

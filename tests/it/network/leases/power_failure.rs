@@ -194,7 +194,7 @@ impl PoweredParts {
 
 /// Returns the configuration of the guide, for this site's subnet.
 fn configuration_of_guide() -> String {
-    let block = block_with("docs/guide/your-network.md", "dhcp = \"site\"");
+    let block = block_with("docs/04-networking/01-basics.md", "dhcp = \"site\"");
     block.replace("10.77.0.0/22", "172.20.0.0/16")
 }
 

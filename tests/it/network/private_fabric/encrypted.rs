@@ -110,7 +110,7 @@ fn only_the_named_machine_reads_its_secret_and_an_admission_gives_it_to_a_new_ke
 
 #[test]
 fn the_computer_remembers_the_command_of_the_guide_that_prints_secrets() -> anyhow::Result<()> {
-    const GUIDE: &str = "docs/guide/your-configuration.md";
+    const GUIDE: &str = "docs/03-configuration/01-basics.md";
     let operator = Operator::with_fabric("--private");
     let set = "config set --yes cluster";
     operator.write("cluster/cluster.toml", format!("{}{N1}", block_with(GUIDE, "munge.key")));

@@ -10,7 +10,7 @@ use crate::repository::manual::block_with;
 use testkit::operator::Operator;
 
 const MACHINE: &str = "10.77.0.11";
-const POWER_FAILURE: &str = "docs/guide/power-failure.md";
+const POWER_FAILURE: &str = "docs/06-operations/12-power-failure.md";
 
 /// Runs a line of a guide, and returns its output. The computer's own directory stands for `/mnt/usb`.
 fn enter(operator: &Operator, line: &str) -> String {
@@ -120,7 +120,7 @@ fn a_job_gets_a_key_and_signs_under_its_name() -> anyhow::Result<()> {
     wait_configured(&machine, "first")?;
     fs::rename(ann.path("home/keys/root.key"), ann.path("root.key")).unwrap();
     let (ci, ci_host) = computer(&link, "ci", 2)?;
-    let block = block_with("docs/guide/deploy.md", "key request");
+    let block = block_with("docs/07-security/07-ci.md", "key request");
     let lines: Vec<&str> = block.lines().collect();
 
     let request = enter(&ci, lines[0]);

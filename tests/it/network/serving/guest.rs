@@ -12,7 +12,7 @@ use crate::repository::manual::block_with;
 use testkit::link::CLIENTS;
 use testkit::{TIMEOUT, eventually, this_program};
 
-const PAGE: &str = "docs/guide/your-network.md";
+const PAGE: &str = "docs/04-networking/01-basics.md";
 
 /// Runs `up`, which must refuse to start, and returns its message.
 fn refusal(laptop: &Laptop, first: &str) -> anyhow::Result<String> {

@@ -1,4 +1,4 @@
-//! The end of a storm: everything loses its power, and the operator follows `docs/guide/power-failure.md`.
+//! The end of a storm: everything loses its power, and the operator follows `docs/06-operations/12-power-failure.md`.
 
 use anyhow::ensure;
 

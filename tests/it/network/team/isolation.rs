@@ -39,7 +39,7 @@ fn expect(site: &Site, command: &str, status: i32, words: &str) -> anyhow::Resul
 
 #[test]
 fn a_machine_gets_no_loader_of_another_image() -> anyhow::Result<()> {
-    let Some(site) = site("own-loaders", "docs/guide/deploy.md")? else { return Ok(()) };
+    let Some(site) = site("own-loaders", "docs/07-security/07-ci.md")? else { return Ok(()) };
     fs::write(site.operator.path("theirs"), "the team's program")?;
     let usual = format!("image build --name gpu --fast {}", PARTS.replace("=loader", "=theirs"));
     let unusual = format!("{usual} --loader boot.efi=theirs --loader autoexec.ipxe=theirs");
@@ -70,7 +70,7 @@ fn a_machine_gets_no_loader_of_another_image() -> anyhow::Result<()> {
 
 #[test]
 fn a_file_that_a_template_includes_by_a_computed_name_goes_in_waves() -> anyhow::Result<()> {
-    let Some(site) = site("computed", "docs/guide/deploy.md")? else { return Ok(()) };
+    let Some(site) = site("computed", "docs/07-security/07-ci.md")? else { return Ok(()) };
     site.write("app.j2", "{% include 'app-' ~ node.image ~ '.conf' %}")?;
     site.write("app-gpu.conf", "old\n")?;
     site.configure(&format!("{CLUSTER}group.gpu.files.'/etc/app.conf'.template = 'app.j2'\n"))?;
@@ -86,7 +86,7 @@ fn a_file_that_a_template_includes_by_a_computed_name_goes_in_waves() -> anyhow:
 
 #[test]
 fn a_proposers_mark_does_not_resume_waves_that_have_failed() -> anyhow::Result<()> {
-    let Some(site) = site("failed-canary", "docs/guide/proposals.md")? else { return Ok(()) };
+    let Some(site) = site("failed-canary", "docs/07-security/08-proposals.md")? else { return Ok(()) };
     site.up()?;
     let _canary = site.boot("n1", 11)?;
     let other = site.boot("n2", 12)?;

@@ -1,4 +1,4 @@
-//! `docs/guide/proposals.md`: proposals in files, and an approver without a node.
+//! `docs/07-security/08-proposals.md`: proposals in files, and an approver without a node.
 
 use std::fs;
 use std::io::Write;

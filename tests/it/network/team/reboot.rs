@@ -1,4 +1,4 @@
-//! `bootfabric reboot`, as `docs/guide/rollout.md` describes it, and the reboots of `docs/guide/update.md`.
+//! `bootfabric reboot`, as `docs/06-operations/02-rollouts.md` describes it, and the reboots of `docs/06-operations/01-update.md`.
 
 use std::fs;
 
@@ -18,7 +18,7 @@ const COMMANDS: &str = "--drain 'echo drain $BOOTFABRIC_NODE >>/cluster/log' --r
 ///
 /// The source of the site's image takes the place of the recipe, and the operator agrees to each change.
 fn follow_update(site: &Site, words: &str) -> anyhow::Result<String> {
-    let script = block_with("docs/guide/update.md", words)
+    let script = block_with("docs/06-operations/01-update.md", words)
         .replace("sudo bootfabric", "\"$0\"")
         .replace("base.toml", &format!("--name base --fast {PARTS}"))
         .replace("rollout start", "rollout start --yes")

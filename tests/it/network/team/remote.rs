@@ -1,4 +1,4 @@
-//! `docs/guide/remote.md`: an operator behind a router, NAT or a tunnel.
+//! `docs/04-networking/08-remote.md`: an operator behind a router, NAT or a tunnel.
 
 use std::fs;
 use std::net::Ipv4Addr;
@@ -87,7 +87,7 @@ fn an_operator_behind_a_tunnel_and_nat_commands_the_fabric() -> anyhow::Result<(
         testkit::transcript::of("up --interface tun0", &refusal, &bob.directory)
     );
 
-    let line = block_with("docs/guide/remote.md", "--dhcp off").replace(PEERS.0, PEERS.1);
+    let line = block_with("docs/04-networking/08-remote.md", "--dhcp off").replace(PEERS.0, PEERS.1);
     let (_, options) = line.split_once("bootfabric up ").context("the guide has no `up`")?;
     let _node =
         bob.up_with_options(laptop, &options.lines().next().unwrap_or_default().replace("wg0", "tun0"))?;

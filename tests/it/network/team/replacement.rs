@@ -1,4 +1,4 @@
-//! A replaced machine leaves no trace in later rollouts, as `docs/guide/servers.md` says.
+//! A replaced machine leaves no trace in later rollouts, as `docs/06-operations/06-servers.md` says.
 
 use anyhow::ensure;
 use serde_json::Value;

@@ -166,7 +166,7 @@ fn failures_have_kinds_and_an_unproven_rollout_is_finished_only_with_yes() -> an
     let (_directory, without_node) = fabric("")?;
     refused(&without_node, "rollout status", "no-node")?;
     refused(&without_node, "rollout status --invented", "usage")?;
-    let check = block_with("docs/guide/monitor.md", "--check").replace("sudo bootfabric ", "");
+    let check = block_with("docs/06-operations/10-monitoring.md", "--check").replace("sudo bootfabric ", "");
     assert_eq!(without_node.run(&check).status.code(), Some(1));
 
     let Some(team) = Team::with_machines("kinds", 1)? else { return Ok(()) };

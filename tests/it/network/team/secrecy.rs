@@ -143,7 +143,7 @@ fn site(name: &'static str, number: usize) -> anyhow::Result<Option<Site>> {
     }
     site.write("gpu/token", "the team's own")?;
     site.configure(CLUSTER)?;
-    fs::write(site.operator.path("policy.toml"), block_with("docs/guide/deploy.md", "changes = "))?;
+    fs::write(site.operator.path("policy.toml"), block_with("docs/07-security/07-ci.md", "changes = "))?;
     site.up()?;
     // The files may undo the proposer's own changes, and those of nobody else.
     let first = Attempt { lines: "group.gpu.vars.first = 1".into(), files: Vec::new(), options: Vec::new() };

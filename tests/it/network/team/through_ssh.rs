@@ -16,8 +16,8 @@ use testkit::operator::{ORIGIN, PARTS, each};
 use testkit::parts::run;
 use testkit::{TIMEOUT, eventually, this_program};
 
-const DEPLOY_PAGE: &str = "docs/guide/deploy.md";
-const PROPOSALS_PAGE: &str = "docs/guide/proposals.md";
+const DEPLOY_PAGE: &str = "docs/07-security/07-ci.md";
+const PROPOSALS_PAGE: &str = "docs/07-security/08-proposals.md";
 const CLUSTER: &str = "group.gpu.image = 'gpu'\ngroup.compute = {}\n\
     node.n1 = {mac = '52:54:00:00:00:11', group = ['gpu', 'compute']}\nnode.login.mac = '52:54:00:00:00:12'\n";
 /// Gives the program in its arguments the directory `etc` as `/etc`, and a `/run` of its own.

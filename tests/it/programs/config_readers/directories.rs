@@ -1,4 +1,4 @@
-//! `docs/guide/state.md`: `systemd-analyze` judges whether a service may start without its directories.
+//! `docs/05-storage/04-state.md`: `systemd-analyze` judges whether a service may start without its directories.
 
 use anyhow::{Context, ensure};
 use nix::sys::statvfs::{FsFlags, statvfs};
@@ -45,7 +45,7 @@ fn no_service_starts_without_its_directory() -> anyhow::Result<()> {
     let Some(machine) = Machine::boot("directories", &image)? else { return Ok(()) };
     assert_eq!(startable(&machine)?, SERVICES);
 
-    let block = block_with("docs/guide/state.md", PAGE_MAC);
+    let block = block_with("docs/05-storage/04-state.md", PAGE_MAC);
     machine.set(&(block.replace(PAGE_MAC, &machine.host.mac().to_string()) + DROP_IN))?;
     machine.wait_for("applying", "scratch")?;
     assert_eq!(machine.read("/etc/etcd/site.conf"), "site = north\n");

@@ -9,7 +9,7 @@ use testkit::parts::{User, done, has, refused};
 use super::Running;
 use crate::repository::manual::block_with;
 
-const GUIDE: &str = "docs/guide/lab.md";
+const GUIDE: &str = "docs/01-getting-started/04-lab.md";
 
 /// Runs a block of the guide as the user would, on a computer without QEMU.
 fn run_block(user: &User, words: &str) {
@@ -51,7 +51,7 @@ fn the_twin_of_the_guide_rehearses_forty_machines_in_two_racks() {
     let user = User::new();
     for (name, words) in [("cluster.toml", "[all]"), ("nodes.toml", "n01.mac"), ("slurm.conf", "ClusterName")]
     {
-        write(&user, &format!("cluster/{name}"), &block_with("docs/guide/config.md", words));
+        write(&user, &format!("cluster/{name}"), &block_with("docs/03-configuration/02-machines.md", words));
     }
     write(&user, "cluster/install-driver.sh", "#!/bin/sh\n");
     write(&user, "cluster/tools.tar.zst", "");

@@ -1,4 +1,4 @@
-//! A twin of a site with storage, GPU and compute machines on one image, as in `docs/guide/rollout-drain.md`.
+//! A twin of a site with storage, GPU and compute machines on one image, as in `docs/06-operations/04-drain.md`.
 
 use std::collections::BTreeSet;
 use std::fs;

@@ -97,7 +97,7 @@ impl Page {
     fn kind_of_indented(&self, text: &str) -> Kind {
         if text.split_whitespace().next().is_some_and(|word| PROGRAMS.contains(&word)) {
             Kind::Shell
-        } else if self.name.starts_with("docs/design/") {
+        } else if self.name.starts_with("docs/internals/") {
             Kind::Text
         } else {
             Kind::Unknown

@@ -9,7 +9,7 @@ use super::blocks::{Block, Kind, Page, assert_none, pages, with_values};
 use super::{files, output, root, shell, subcommands};
 
 /// The page with the help texts.
-const HELP: &str = "docs/commands.md";
+const HELP: &str = "docs/10-reference/01-commands.md";
 
 /// Inline code that begins like a command, and is none: partitions, and the words of other programs.
 const NO_COMMANDS: [&str; 10] = [
@@ -186,7 +186,7 @@ fn with_json(above: &str, command: &clap::Command) -> Vec<String> {
 
 #[test]
 fn the_reference_of_json_has_every_command_that_prints_it() {
-    let page = fs::read_to_string(root().join("docs/json.md")).unwrap();
+    let page = fs::read_to_string(root().join("docs/10-reference/03-json.md")).unwrap();
     let mut names = with_json("", &bootfabric::cli::command().name(""));
     assert!(names.contains(&"conflict keep".to_owned()), "{names:?}");
     names.retain(|name| !page.contains(&format!("`{name}`")) && !page.contains(&format!("`{name} ")));

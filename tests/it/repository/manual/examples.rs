@@ -146,7 +146,7 @@ impl Reader {
 
     fn check_prometheus(&self, text: &str) -> Result<(), String> {
         self.operator.write("prometheus.yml", text);
-        fs::copy(root().join("docs/guide/alerts.yml"), self.operator.path("alerts.yml")).unwrap();
+        fs::copy(root().join("docs/examples/alerts.yml"), self.operator.path("alerts.yml")).unwrap();
         verdict(&self.operator.tool("promtool").args(["check", "config", "prometheus.yml"]).output().unwrap())
     }
 }
@@ -194,7 +194,7 @@ pub(super) fn values_of<'a>(table: &'a Table, key: &str) -> Vec<&'a str> {
 /// Checks that a script is one of the files that have a lab file beside them.
 fn check_steps(text: &str) -> Result<(), String> {
     let is_file = files("docs", "steps").iter().any(|file| fs::read_to_string(file).unwrap() == text);
-    if is_file { Ok(()) } else { Err("no script in docs/guide/lab has this text".into()) }
+    if is_file { Ok(()) } else { Err("no script in docs/examples/lab has this text".into()) }
 }
 
 /// Checks that a template is rendered with one of the `earlier` blocks, which follow the previous template.

@@ -1,4 +1,4 @@
-//! Compares the measured figures of the README with the tables of `docs/benchmarks.md`.
+//! Compares the measured figures of the README with the tables of `docs/internals/benchmarks.md`.
 
 use std::fs;
 
@@ -104,16 +104,16 @@ fn mistakes(readme: &str, page: &str, figures: &[Figure]) -> Vec<String> {
 #[test]
 fn each_figure_of_the_readme_is_that_of_a_table() {
     let readme = prose(&root().join("README.md"));
-    assert_none(&mistakes(&readme, &read("docs/benchmarks.md"), FIGURES));
+    assert_none(&mistakes(&readme, &read("docs/internals/benchmarks.md"), FIGURES));
 }
 
 #[test]
 fn the_chart_of_the_readme_shows_the_times_of_its_table() {
-    let page = read("docs/benchmarks.md");
-    let chart = read("docs/cold-start.svg");
+    let page = read("docs/internals/benchmarks.md");
+    let chart = read("docs/internals/cold-start.svg");
     for side in ["bootfabric", "dnsmasq and nginx"] {
         let mark = format!(">{} s<", number_in(&page, side, WHOLE_ROOT));
-        assert!(chart.contains(&mark), "docs/cold-start.svg lacks {mark} for {side}");
+        assert!(chart.contains(&mark), "docs/internals/cold-start.svg lacks {mark} for {side}");
     }
 }
 

@@ -43,7 +43,7 @@ fn the_filter_for_erase_codes_reads_fields_that_disks_have() {
         erase: Some("3fa9c1d27be4".into()),
     };
     let listed = serde_json::json!(disk);
-    let script = block_with("docs/guide/scratch.md", "disks --json");
+    let script = block_with("docs/05-storage/03-scratch.md", "disks --json");
     let words = script.split([' ', '(', ')']);
     let fields: Vec<_> = words.filter_map(|word| word.strip_prefix('.')).collect();
     assert_eq!(fields, ["rule", "scratch", "obstacle", "erase"]);
@@ -58,7 +58,7 @@ fn clustershell_finds_the_groups_with_the_file_of_the_guide() {
     let nodes = "'n[01-03]'.group = 'compute'\n'login[1-2]'.group = 'login'";
     operator.write("cluster.toml", format!("[group.compute]\n[group.login]\n[node]\n{nodes}"));
     operator.done("config set --yes cluster.toml").unwrap();
-    let source = block_with("docs/guide/ansible.md", "map:");
+    let source = block_with("docs/08-integrations/03-ansible.md", "map:");
     operator.write("clustershell/groups.conf", format!("[Main]\ndefault: bootfabric\n{source}"));
     let path = format!(
         "{}:{}",

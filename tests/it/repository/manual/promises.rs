@@ -6,7 +6,7 @@ use std::fs;
 use super::blocks::{assert_none, pages};
 use super::{declared, root};
 
-const SECURITY_TESTS: &str = "docs/design/security-tests.md";
+const SECURITY_TESTS: &str = "docs/internals/security-tests.md";
 
 fn list() -> String {
     fs::read_to_string(root().join("tests/promises.txt")).unwrap()
@@ -61,7 +61,7 @@ fn the_tests_that_the_page_about_security_names_exist() {
 
 #[test]
 fn each_attack_of_the_guide_has_a_test() {
-    let guide = fs::read_to_string(root().join("docs/guide/security.md")).unwrap();
+    let guide = fs::read_to_string(root().join("docs/07-security/02-threats.md")).unwrap();
     let tests = fs::read_to_string(root().join(SECURITY_TESTS)).unwrap();
     let mut attacks = Vec::new();
     for table in guide.split("\n\n").filter(|paragraph| paragraph.starts_with("| attack")) {

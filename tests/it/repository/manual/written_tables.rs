@@ -1,4 +1,4 @@
-//! Runs a copy of `tests/bench/run.sh` with a mock program, and checks what it writes to `docs/benchmarks.md`.
+//! Runs a copy of `tests/bench/run.sh` with a mock program, and checks what it writes to `docs/internals/benchmarks.md`.
 
 use std::fs;
 use std::os::unix::fs::PermissionsExt;
@@ -8,7 +8,7 @@ use testkit::parts::run;
 
 use super::root;
 
-const PAGE: &str = "docs/benchmarks.md";
+const PAGE: &str = "docs/internals/benchmarks.md";
 /// The only section that runs nothing but the program.
 const SECTION: &str = "simulation";
 /// A program whose simulation fails if it has the argument `$FAILS_WITH`.
