@@ -16,7 +16,7 @@ use pcap_file::pcap::{PcapHeader, PcapPacket, PcapWriter};
 
 use crate::tool;
 
-/// The longest frame, with a VLAN tag, the largest MTU of these cards, and an [`OFFLOAD_HEADER`].
+/// The longest frame, with a VLAN tag, the largest MTU of these NICs, and an [`OFFLOAD_HEADER`].
 pub(crate) const MAX_FRAME: usize = 65_563;
 /// How long a capture waits for a frame.
 const FRAME_TIMEOUT: Duration = Duration::from_secs(3600);

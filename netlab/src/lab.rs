@@ -81,7 +81,7 @@ impl Lab {
         self.machine_with(spec, &Hardware::default(), switch)
     }
 
-    /// Powers on a machine with other network cards or further disks.
+    /// Powers on a machine with other NICs or further disks.
     ///
     /// # Errors
     /// The same as [`Lab::machine`], and when it cannot have this hardware.

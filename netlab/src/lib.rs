@@ -62,7 +62,7 @@ pub use impair::Impairment;
 pub use ipnet::IpNet as Cidr;
 pub use lab::Lab;
 pub use machine::{
-    Accel, Card, DirectKernel, DiskBus, Firmware, Hardware, Machine, MachineSpec, ScreenText, Uefi, UefiBoot,
+    Accel, DirectKernel, DiskBus, Firmware, Hardware, Machine, MachineSpec, Nic, ScreenText, Uefi, UefiBoot,
 };
 pub use missing::Missing;
 pub use netns::Namespace;

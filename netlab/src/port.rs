@@ -55,7 +55,7 @@ pub(crate) struct Inner {
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Deserialize)]
 pub struct Traffic {
     /// Bytes, Ethernet headers included. An unshaped cable carries large TCP segments whole, so the headers of the
-    /// frames that a real card would make of them are missing (about 3 %).
+    /// frames that a real NIC would make of them are missing (about 3 %).
     pub bytes: u64,
     /// Frames.
     pub packets: u64,

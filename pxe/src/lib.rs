@@ -13,7 +13,7 @@ pub mod http;
 pub mod ipv6;
 pub mod link_changes;
 pub mod netlink;
-pub mod other_cards;
+pub mod other_nics;
 pub mod pages;
 pub mod ping;
 pub mod ra;

@@ -55,7 +55,7 @@ impl Solicitation {
 /// An encoded advertisement.
 pub type Advertisement = Frame;
 
-/// Encodes the answer to a solicitation from the Ethernet address `client`. The card `own` sends it to the client
+/// Encodes the answer to a solicitation from the Ethernet address `client`. The NIC `own` sends it to the client
 /// alone, if that has an address. The interface need not have IPv6 enabled.
 #[must_use]
 pub fn advertise(own: [u8; 6], client: [u8; 6], solicitation: Solicitation) -> Advertisement {

@@ -1,7 +1,7 @@
 //! Chooses the identifier of each machine from what its BMC lists. Has no I/O.
 //!
-//! A reserved address belongs to one card, so a MAC address is taken only if that card must be the one that boots.
-//! Otherwise the UUID is taken, which the firmware sends on every card.
+//! A reserved address belongs to one NIC, so a MAC address is taken only if that NIC must be the one that boots.
+//! Otherwise the UUID is taken, which the firmware sends on every NIC.
 
 use std::collections::BTreeMap;
 
@@ -28,7 +28,7 @@ pub enum Link {
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Hardware {
     /// The machine's network ports, each with its link.
-    pub cards: BTreeMap<Mac, Link>,
+    pub nics: BTreeMap<Mac, Link>,
     /// The machine's UUID in lowercase, as the BMC spells it.
     pub uuid: String,
 }
@@ -45,12 +45,12 @@ pub enum Identifier {
 impl Hardware {
     /// Returns the identifier of this machine, which is one of `all`.
     pub fn identifier(&self, all: &[&Self]) -> Result<Identifier, Failure> {
-        // The virtual card that leads to the BMC often has one address in all machines, or a locally administered one.
-        let is_own = |mac: &Mac| all.iter().filter(|other| other.cards.contains_key(mac)).count() == 1;
+        // The virtual NIC that leads to the BMC often has one address in all machines, or a locally administered one.
+        let is_own = |mac: &Mac| all.iter().filter(|other| other.nics.contains_key(mac)).count() == 1;
         let is_local = |Mac([first, ..]): &Mac| first & 2 != 0;
-        let has_global = self.cards.keys().any(|mac| !is_local(mac));
-        let cards = self.cards.iter().filter(|(mac, _)| is_own(mac) && !(has_global && is_local(mac)));
-        let possible: Vec<_> = cards.filter(|(_, link)| **link != Link::Down).collect();
+        let has_global = self.nics.keys().any(|mac| !is_local(mac));
+        let nics = self.nics.iter().filter(|(mac, _)| is_own(mac) && !(has_global && is_local(mac)));
+        let possible: Vec<_> = nics.filter(|(_, link)| **link != Link::Down).collect();
         if let [(mac, Link::Up)] = possible.as_slice() {
             return Ok(Identifier::Mac(**mac));
         }
@@ -78,9 +78,9 @@ mod tests {
 
     const UUID: &str = "4c4c4544-0042-4d10-8056-b4c04f4d3732";
 
-    fn machine(cards: &[(u8, Link)], uuid: &str) -> Hardware {
+    fn machine(nics: &[(u8, Link)], uuid: &str) -> Hardware {
         Hardware {
-            cards: cards.iter().map(|&(first, link)| (Mac([first; 6]), link)).collect(),
+            nics: nics.iter().map(|&(first, link)| (Mac([first; 6]), link)).collect(),
             uuid: uuid.into(),
         }
     }

@@ -4,7 +4,7 @@ use rollout::status::{RolloutMachine, RolloutStatus};
 use rollout::{Action, State};
 
 /// Shortest wait for a machine, in seconds: a healthy boot is silent for a while, too.
-const MIN_PATIENCE: u64 = 60;
+const MIN_TIMEOUT: u64 = 60;
 
 /// Whether a machine has the new kernel, and is neither healthy nor rolling back yet. It is out of service then.
 pub fn is_on_trial(machine: &RolloutMachine) -> bool {
@@ -20,7 +20,7 @@ pub fn hung(
     // If no other machine answers, this computer may be cut off, and its news are old.
     let is_connected = status.machines.len() == 1
         || status.machines.iter().any(|machine| machine.online && !is_own(machine));
-    let patience = u64::from(status.rollout.patience).max(MIN_PATIENCE);
+    let patience = u64::from(status.rollout.patience).max(MIN_TIMEOUT);
     // A node that answers rolls its machine back by itself.
     status.machines.iter().filter(move |machine| {
         !is_paused && is_connected && is_on_trial(machine) && !machine.online && machine.seconds > patience

@@ -86,7 +86,7 @@ pub trait Controller {
     fn request(&mut self, state: State) -> Result<(), Failure>;
     /// Makes the next boot, and only that one, a network boot. Succeeds only if the BMC then shows that.
     fn boot_from_network(&mut self, is_bios: bool) -> Result<(), Failure>;
-    /// Reads the machine's network cards and UUID.
+    /// Reads the machine's NICs and UUID.
     fn hardware(&mut self) -> Result<Hardware, Failure>;
     /// Lets time pass.
     fn pause(&mut self, time: Duration);

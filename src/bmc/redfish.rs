@@ -3,7 +3,7 @@
 //! Every request carries the password by Basic authentication: a BMC runs out of sessions when clients do not log out.
 
 mod boot;
-mod cards;
+mod nics;
 mod response;
 
 use std::time::Duration;
@@ -270,7 +270,7 @@ impl<H: Https> Controller for Redfish<H> {
     fn hardware(&mut self) -> Result<Hardware, Failure> {
         let system = self.system()?.1.body;
         let uuid = system["UUID"].as_str().unwrap_or_default().to_ascii_lowercase();
-        Ok(Hardware { cards: self.cards(&system)?, uuid })
+        Ok(Hardware { nics: self.nics(&system)?, uuid })
     }
 
     fn pause(&mut self, time: Duration) {
@@ -383,7 +383,7 @@ mod tests {
             ("GET /n/1", "200 OK", nic(1)),
             ("GET /n/2", "200 OK", nic(2)),
         ];
-        assert_eq!(Redfish::new(Script(script), Some("2".into())).hardware().unwrap().cards.len(), 2);
+        assert_eq!(Redfish::new(Script(script), Some("2".into())).hardware().unwrap().nics.len(), 2);
     }
 
     #[test]

@@ -38,7 +38,8 @@ shows what the proposal would change now, asks, and signs it with your key. It
 runs no recipe and no program from the proposal. The log names you both.
 
 With --policy it asks nobody, and refuses all that the policy does not name. Use
-that as a forced command in authorized_keys. See docs/07-security/08-proposals.md.
+that as a forced command in authorized_keys.
+See docs/07-security/08-proposals.md.
 `bootfabric log --refused` lists the proposals that were refused.
 
 Examples:

@@ -14,7 +14,7 @@ use indicatif::{ProgressBar, ProgressStyle};
 use operator::request::BmcPace;
 use serde_json::{Value, json};
 
-use super::excused::Excused;
+use super::marked_machines::MarkedMachines;
 use super::target::TargetArgs;
 use super::time;
 
@@ -136,18 +136,22 @@ pub(super) fn error_json<T>(result: &Result<T, Failure>) -> Value {
 }
 
 /// Returns the marks that can excuse a failure among the `results` of `names`. If they are unknown, each failure counts.
-pub(super) fn excuses<T>(target: &TargetArgs, names: &[String], results: &[Result<T, Failure>]) -> Excused {
+pub(super) fn excuses<T>(
+    target: &TargetArgs,
+    names: &[String],
+    results: &[Result<T, Failure>],
+) -> MarkedMachines {
     if results.iter().all(Result::is_ok) {
-        return Excused::default();
+        return MarkedMachines::default();
     }
-    Excused::find(target, names).unwrap_or_default()
+    MarkedMachines::find(target, names).unwrap_or_default()
 }
 
-/// Fails if the result of a machine that is not `excused` is a failure. Several timeouts may have one cause, which gets a note.
+/// Fails if the result of a machine that is not `marked_machines` is a failure. Several timeouts may have one cause, which gets a note.
 pub(super) fn verdict<T>(
     names: &[String],
     results: &[Result<T, Failure>],
-    excused: Excused,
+    marked_machines: MarkedMachines,
 ) -> anyhow::Result<()> {
     let late = results.iter().filter(|result| result.as_ref().is_err_and(Failure::is_timeout)).count();
     if late > 1 {
@@ -155,9 +159,9 @@ pub(super) fn verdict<T>(
             "note: {late} BMCs timed out: if this computer or its network is slow, lower --limit, or raise --timeout"
         );
     }
-    let excused = excused.unless_all(names.iter().map(String::as_str));
+    let marked_machines = marked_machines.unless_all(names.iter().map(String::as_str));
     let failing = names.iter().zip(results).filter(|(_, result)| result.is_err());
-    let failed = excused.sift(failing.map(|(name, _)| name.as_str()), "have failed").len();
+    let failed = marked_machines.sift(failing.map(|(name, _)| name.as_str()), "have failed").len();
     ensure!(failed == 0, "{failed} of {} machines failed", results.len());
     Ok(())
 }

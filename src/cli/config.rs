@@ -63,7 +63,7 @@ enum Command {
     /// Sign a configuration and apply it on all machines
     #[command(after_help = "\
 PATH is a TOML file, or a directory of TOML files, templates and other files. It
-replaces the whole configuration. See docs/03-configuration/02-machines.md for the format.
+replaces the whole configuration. See docs/03-configuration/01-basics.md.
 
 If PATH lacks changes that were made since it was copied, the command names them
 and their operator. On a terminal it then asks, even with --yes. Without one it

@@ -22,7 +22,8 @@ const LOGOUT: Duration = Duration::from_secs(5);
 Ctrl-] leaves the console. Enter, then ~B, sends a break.
 
 It uses Serial over LAN of IPMI, also if bmc.protocol is redfish. The kernel
-needs an argument such as console=ttyS1,115200. See docs/06-operations/08-power.md.")]
+needs an argument such as console=ttyS1,115200.
+See docs/06-operations/08-power.md.")]
 pub(crate) struct Args {
     /// Machine name
     #[arg(value_name = "NAME")]

@@ -86,7 +86,7 @@ fn explain(
             format!("`{name}` is a device, not a machine: `bootfabric status --long` shows whether it has leased {address}")
         });
     }
-    // Old and new hardware may share a name, so a machine's own hardware address is not replaced by that name.
+    // Old and new hardware may share a name, so a machine's own MAC address is not replaced by that name.
     let is_id = fleet.machines.iter().any(|machine| Some(&machine.id) == mac.as_ref());
     let name = directory.find(word).filter(|_| !is_id).or(mac.as_deref()).ok_or_else(|| {
         let remedy =

@@ -14,7 +14,7 @@ use node::control::status::MachineEntry;
 use node::peers::hardware::{MAX_MACHINES, Report, State, TIMEOUT};
 use serde::Serialize;
 
-use super::excused::Excused;
+use super::marked_machines::MarkedMachines;
 use super::output::{print_json, print_line};
 use super::target::{TargetArgs, may_have_machines};
 use super::{naming, no_node};
@@ -95,9 +95,11 @@ pub(crate) fn run(args: &Args) -> anyhow::Result<()> {
     for (problem, who) in problems {
         eprintln!("{}: {problem}", names::fold(who));
     }
-    let excused = Excused::ask(&args.target.node)?.unless_all(machines.iter().map(|it| it.name.as_str()));
+    let marked_machines =
+        MarkedMachines::ask(&args.target.node)?.unless_all(machines.iter().map(|it| it.name.as_str()));
     let failing = machines.iter().filter(|it| matches!(it.report.state, State::Offline | State::Failed));
-    let failed = excused.sift(failing.map(|it| it.name.as_str()), "did not report their hardware").len();
+    let failed =
+        marked_machines.sift(failing.map(|it| it.name.as_str()), "did not report their hardware").len();
     ensure!(failed == 0, "{failed} of {} machines did not report their hardware", machines.len());
     Ok(())
 }

@@ -26,9 +26,9 @@ use super::target::TargetArgs;
 #[derive(Debug, clap::Args)]
 #[command(after_help = "\
 Ansible:       bootfabric inventory >hosts && ansible -i hosts compute -m ping
-ClusterShell:  docs/08-integrations/03-ansible.md shows how to add a group source
-SSH by name:   docs/01-getting-started/01-first-boot.md shows how to use --ssh-config
-DHCP server:   docs/04-networking/03-existing-dhcp.md shows how to include --dhcp-server")]
+ClusterShell:  docs/08-integrations/03-ansible.md adds a group source
+SSH by name:   docs/08-integrations/02-ssh.md uses --ssh-config
+DHCP server:   docs/04-networking/03-existing-dhcp.md uses --dhcp-server")]
 pub(crate) struct Args {
     /// Print only the names of the machines in this group, or in `all`
     #[arg(long, value_name = "GROUP")]

@@ -33,7 +33,7 @@ Your operator key was stolen:
   bootfabric key revoke OLD-NAME
 
 `add`, `replace` and `revoke` need the root key. The root key itself cannot be
-revoked: if it is stolen, create a new fabric. See docs/06-operations/13-backups.md.")]
+revoked: if it is stolen, create a new fabric. See docs/07-security/03-keys.md.")]
 pub(crate) struct Args {
     #[command(subcommand)]
     command: Command,

@@ -8,7 +8,7 @@ mod prepare;
 mod screen;
 mod site;
 mod step;
-mod trial;
+mod try_image;
 mod validate;
 
 use std::path::PathBuf;
@@ -31,7 +31,7 @@ pub(crate) struct Args {
 #[derive(Debug, clap::Subcommand)]
 enum Command {
     /// Test whether an image boots on BIOS and UEFI
-    Try(trial::Args),
+    Try(try_image::Args),
     /// Start a lab from a topology file
     Deploy(deploy::DeployArgs),
     /// Stop and remove a lab
@@ -118,7 +118,7 @@ pub(super) fn is_running() -> bool {
 pub(crate) fn run(args: Args) -> anyhow::Result<()> {
     let find = || Client::find(args.lab.as_deref());
     match args.command {
-        Command::Try(trial) => trial::run(&trial),
+        Command::Try(args) => try_image::run(&args),
         Command::Deploy(args) => deploy::deploy(&args),
         Command::Destroy => deploy::destroy(&find()?),
         Command::Inspect { json } => deploy::inspect(&find()?, json),

@@ -32,7 +32,7 @@ use super::time;
 use super::wait::Watch;
 
 /// Shortest `--patience`, in seconds.
-const LEAST_PATIENCE: u32 = 10;
+const LEAST_TIMEOUT: u32 = 10;
 
 #[derive(Debug, clap::Args)]
 pub(crate) struct Args {
@@ -304,7 +304,7 @@ impl GroupArgs {
 }
 
 fn patience(text: &str) -> Result<u32, String> {
-    time::seconds_in(text, LEAST_PATIENCE..=u32::MAX)
+    time::seconds_in(text, LEAST_TIMEOUT..=u32::MAX)
 }
 
 fn status(args: &StatusArgs) -> anyhow::Result<()> {

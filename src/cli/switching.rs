@@ -7,8 +7,8 @@ use operator::request::{NetworkBoot, Request, Switch};
 use serde_json::json;
 
 use super::bmc_target::{Bmcs, PaceArgs, error_json, excuses, folded, lines, note_pins, verdict};
-use super::excused::Excused;
 use super::mark::ATTEMPTS;
+use super::marked_machines::MarkedMachines;
 use super::output::print_line;
 use super::session::Session;
 
@@ -33,7 +33,7 @@ pub(super) struct Switched {
     names: Vec<String>,
     results: Vec<Result<Outcome, Failure>>,
     /// The marks from before the action that excuse a failure.
-    excused: Excused,
+    marked_machines: MarkedMachines,
 }
 
 impl Switched {
@@ -49,12 +49,12 @@ impl Switched {
         let fleet = bmcs.fleet(&names, pace.timeout())?;
         let results = pace.each(&names, &|name| fleet.with(name, |bmc| apply(bmc, action)));
         note_pins(&fleet);
-        let mut excused = excuses(&session.target, &names, &results);
+        let mut marked_machines = excuses(&session.target, &names, &results);
         if matches!(action, Action::On(_) | Action::Cycle(_)) {
             // These actions are meant for machines that are off.
-            excused = excused.in_repair();
+            marked_machines = marked_machines.in_repair();
         }
-        let switched = Self { bmcs, action, names, results, excused };
+        let switched = Self { bmcs, action, names, results, marked_machines };
         switched.mark(session, reason);
         Ok(switched)
     }
@@ -122,7 +122,7 @@ impl Switched {
                 "note: `bootfabric bmc ls` shows the protocol, address and port that each machine uses"
             );
         }
-        verdict(&self.names, &self.results, self.excused)
+        verdict(&self.names, &self.results, self.marked_machines)
     }
 }
 

@@ -115,7 +115,7 @@ pub(crate) fn run(args: Args) -> anyhow::Result<()> {
             eprintln!("Warning: {warning}");
         }
     }
-    let mac = hardware_address(&args.interface, args.dhcp)?;
+    let mac = mac_address(&args.interface, args.dhcp)?;
     let events = Events::new();
     let store = args.store.unwrap_or_else(|| home.store_path());
     if store == home.store_path() && !home.has_content()? {
@@ -145,9 +145,9 @@ pub(crate) fn run(args: Args) -> anyhow::Result<()> {
 }
 
 /// Returns the MAC address of the interface `name`. That of a tunnel is empty.
-fn hardware_address(name: &str, dhcp: DhcpMode) -> anyhow::Result<String> {
+fn mac_address(name: &str, dhcp: DhcpMode) -> anyhow::Result<String> {
     if !interface::lacks_ethernet(name) {
-        return interface::hardware_address(name);
+        return interface::mac_address(name);
     }
     anyhow::ensure!(
         dhcp == DhcpMode::Off,

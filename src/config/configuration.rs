@@ -457,7 +457,7 @@ impl Configuration {
         tables.flat_map(LoaderTable::files).filter(|file| usual.files().all(|it| it != *file)).collect()
     }
 
-    /// Returns all configured hardware addresses, each with the name of its node.
+    /// Returns all configured MAC addresses, each with the name of its node.
     pub fn by_hardware(&self) -> impl Iterator<Item = (ClientKey, &str)> {
         self.list.reservations.machines().filter_map(|(client, name)| match client {
             ClientMatch::Hardware(key) => Some((*key, name)),
@@ -470,7 +470,7 @@ impl Configuration {
         self.list.reservations.iter()
     }
 
-    /// Returns the address that the interface with this hardware address always gets.
+    /// Returns the address that the interface with this MAC address always gets.
     pub fn reserved(&self, client: ClientKey) -> Option<Ipv4Addr> {
         self.list.reservations.of_client(&ClientMatch::Hardware(client))?.address
     }
@@ -541,7 +541,7 @@ impl Configuration {
         self.len() > 0
     }
 
-    /// Returns the name of the node that has this hardware address or UUID.
+    /// Returns the name of the node that has this MAC address or UUID.
     pub fn name_of(&self, mac: Option<ClientKey>, uuid: Option<MachineId>) -> Option<&str> {
         let by = |client: ClientMatch| self.list.reservations.machine_of(&client);
         mac.and_then(|mac| by(ClientMatch::Hardware(mac)))

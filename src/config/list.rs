@@ -59,7 +59,7 @@ pub fn guessable(configuration: &Configuration) -> BTreeSet<&str> {
     configuration.by_uuid().filter(|(uuid, _)| uuid.0.starts_with(&[0; 10])).map(|(_, name)| name).collect()
 }
 
-/// Returns the hardware addresses and UUIDs of each machine, by its member name.
+/// Returns the MAC addresses and UUIDs of each machine, by its member name.
 pub fn hardware(configuration: &Configuration) -> BTreeMap<String, BTreeSet<Vec<u8>>> {
     let macs = configuration.by_hardware().filter_map(|(key, name)| Some((name, key.mac()?.to_vec())));
     let uuids = configuration.by_uuid().map(|(uuid, name)| (name, uuid.0.to_vec()));

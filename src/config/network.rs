@@ -4,7 +4,7 @@
 //! |---|---|
 //! | [`resolve`] | maps the configuration to the interfaces of a machine |
 //! | [`links`] | the desired interface state, and the steps from one state to another |
-//! | [`cards`] | the names of cards, and the cards of entries that do not resolve |
+//! | [`nics`] | the names of NICs, and the NICs of entries that do not resolve |
 //! | [`observed`] | what the kernel has |
 //! | [`repair`] | the steps that restore what is missing there |
 //! | [`attempts`] | when to stop restoring a setting that another program keeps undoing |
@@ -12,9 +12,9 @@
 //! | [`fault`] | why it cannot, and the remedy |
 
 pub mod attempts;
-pub mod cards;
 pub mod fault;
 pub mod links;
+pub mod nics;
 pub mod observed;
 pub mod repair;
 pub mod resolve;
@@ -36,11 +36,11 @@ pub const BOOT_VLAN: &str = "boot.";
 /// The boot network, as the first stage and the lease configure it.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Base {
-    /// The network card that the firmware booted over.
+    /// The NIC that the firmware booted over.
     pub port: String,
-    /// That card's hardware address.
+    /// That NIC's MAC address.
     pub mac: Mac,
-    /// The tag of the boot network on that card.
+    /// The tag of the boot network on that NIC.
     #[serde(default)]
     pub vlan: Option<u16>,
     /// The machine's address in the fabric, or without IPv4 its number.
@@ -77,7 +77,7 @@ impl Base {
         links
     }
 
-    /// Returns the interface of the boot network, if `top` has the boot card's traffic. Adds a VLAN that `links` lack.
+    /// Returns the interface of the boot network, if `top` has the boot NIC's traffic. Adds a VLAN that `links` lack.
     fn boot_network(&self, links: &mut Links, top: String) -> String {
         let Some(id) = self.vlan else { return top };
         let mtu = links.get(&top).map(|link| link.mtu);
@@ -91,7 +91,7 @@ impl Base {
         name
     }
 
-    /// Returns the interface with the machine's address, and all that are stacked on the same cards.
+    /// Returns the interface with the machine's address, and all that are stacked on the same NICs.
     pub fn stack(&self, links: &Links) -> BTreeSet<String> {
         let own = links.iter().filter(|(_, link)| self.is_on(link));
         stacked_with(links, own.map(|(name, _)| name.clone()).collect())
@@ -145,7 +145,7 @@ impl Base {
     }
 }
 
-/// Returns the interfaces in `stack`, and all that are stacked on the same cards.
+/// Returns the interfaces in `stack`, and all that are stacked on the same NICs.
 fn stacked_with(links: &Links, mut stack: BTreeSet<String>) -> BTreeSet<String> {
     loop {
         let before = stack.len();

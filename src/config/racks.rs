@@ -2,7 +2,7 @@
 
 use std::net::Ipv4Addr;
 
-use model::kernel_line::values;
+use model::kernel_cmdline::values;
 
 use crate::configuration::Configuration;
 

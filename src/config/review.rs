@@ -48,7 +48,7 @@ use std::net::Ipv4Addr;
 use std::sync::Arc;
 
 use fabric::trust::{Arch, ConfigurationFiles, Settings};
-use model::kernel_line;
+use model::kernel_cmdline;
 use toml::Spanned;
 
 use crate::configuration::admission::Admit;
@@ -445,7 +445,7 @@ fn of_fields(texts: &Texts<'_>, written: &Written, checks: &Checks<'_>) -> Vec<P
             };
         if let Some(boot) = boot {
             check(&boot.image, "image", checks.image);
-            check(&boot.kernel_args, "kernel-args", &kernel_line::check_values);
+            check(&boot.kernel_args, "kernel-args", &kernel_cmdline::check_values);
         }
         for (path, file) in present(&system.files) {
             check(&file.encrypted, &field(&field("files", path), "encrypted"), &|_| match kind {

@@ -10,7 +10,7 @@ use fabric::trust::TrustRoot;
 use linux::mac::Mac;
 use model::foreign;
 use model::identity::voucher::{Refusal, Request};
-use model::kernel_line::value::default_name;
+use model::kernel_cmdline::value::default_name;
 use pxe::dhcp::ClientKey;
 use serde::{Deserialize, Serialize};
 

@@ -63,7 +63,7 @@ struct Host<'a> {
     name: &'a str,
     is_device: bool,
     configured: Ipv4Addr,
-    /// Its hardware address and its IP address, if they are known.
+    /// Its MAC address and its IP address, if they are known.
     seen: Option<(String, Ipv4Addr)>,
     has_other_server: bool,
 }
@@ -84,7 +84,7 @@ pub fn differences(
         let holder = match &host.seen {
             Some((_, address)) if *address == configured => continue,
             Some(_) => machine.map(|it| describe(it)).or(leased.get(&configured).map(ToString::to_string)),
-            // The host's hardware address is unknown, so a lease of the address may be the host's own.
+            // The host's MAC address is unknown, so a lease of the address may be the host's own.
             None => match machine.filter(|it| !it.has_name(name)) {
                 Some(machine) => Some(describe(machine)),
                 None => continue,
@@ -124,7 +124,7 @@ fn is_up(machine: &MachineStatus) -> bool {
     machine.online && machine.is_running()
 }
 
-/// Names a machine with its hardware address, because old and new hardware may share a name.
+/// Names a machine with its MAC address, because old and new hardware may share a name.
 fn describe(machine: &MachineStatus) -> String {
     machine.name.as_ref().map_or_else(|| machine.id.clone(), |name| format!("{name} ({})", machine.id))
 }
@@ -160,10 +160,10 @@ fn listed<'a>(
         let Some(name) = machine.name.as_deref() else { continue };
         running.insert(name);
         if let Some(address) = machine.address.filter(|it| !configuration.addresses_of(name).contains(it)) {
-            // Each of its cards may have an address of its own.
-            let of_card = machine.id.parse().ok().and_then(|key| configuration.reserved(key));
+            // Each of its NICs may have an address of its own.
+            let of_nic = machine.id.parse().ok().and_then(|key| configuration.reserved(key));
             let host = host(name, Some((machine.id.clone(), address)));
-            hosts.extend(host.map(|host| Host { configured: of_card.unwrap_or(host.configured), ..host }));
+            hosts.extend(host.map(|host| Host { configured: of_nic.unwrap_or(host.configured), ..host }));
         }
     }
     let others = configuration.names().filter(|name| !running.contains(name));

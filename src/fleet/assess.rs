@@ -123,9 +123,9 @@ pub(crate) struct Findings<'a> {
     generation: u64,
     /// The waves that began with the active configuration.
     waves: Option<&'a Rollout>,
-    /// The newest rollout that has each machine, by its hardware address.
+    /// The newest rollout that has each machine, by its MAC address.
     rollouts: HashMap<&'a str, (&'a RolloutStatus, &'a RolloutMachine)>,
-    /// The running machines that do not have their fixed address, by their hardware address.
+    /// The running machines that do not have their fixed address, by their MAC address.
     addresses: HashMap<&'a str, &'a Difference>,
 }
 

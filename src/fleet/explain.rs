@@ -59,10 +59,10 @@ pub struct Log {
     pub lines: Vec<String>,
 }
 
-/// Explains the machine with this name, hardware address or IP address.
+/// Explains the machine with this name, MAC address or IP address.
 ///
 /// # Errors
-/// If no machine has this name or IP address. An unknown hardware address is a machine that no node has seen.
+/// If no machine has this name or IP address. An unknown MAC address is a machine that no node has seen.
 pub fn explain(facts: &Facts, wanted: &str) -> Result<Explanation, String> {
     if let Some(device) = addresses::explain_device(&facts.addresses, wanted, facts.now) {
         return Ok(device);

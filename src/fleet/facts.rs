@@ -47,7 +47,7 @@ pub struct Facts {
     pub dhcp: DhcpFacts,
     /// The MAC addresses of the last unknown hosts that the node has ignored, each with the seconds since.
     pub ignored: Vec<(String, u64)>,
-    /// The addresses that clients have by DHCP, by hardware address.
+    /// The addresses that clients have by DHCP, by MAC address.
     pub leases: BTreeMap<String, Ipv4Addr>,
     /// The machines and devices that do not have their fixed address.
     pub addresses: Vec<Difference>,

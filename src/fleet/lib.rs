@@ -134,7 +134,7 @@ impl State {
 /// A machine as all views show it. Empty fields are left out of its JSON.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Machine {
-    /// Its hardware address; if that is unknown, its name or the id of its node.
+    /// Its MAC address; if that is unknown, its name or the id of its node.
     pub id: String,
     /// Its name.
     #[serde(default, skip_serializing_if = "is_default")]

@@ -556,7 +556,8 @@ fn every_fault_needs_a_person_on_a_machine_and_on_an_operators_computer() {
     let operator = MachineStatus { system: None, configured: None, ..running(1) };
     for kind in FaultKind::ALL {
         assert!(
-            include_str!("../../docs/09-troubleshooting/01-start.md").contains(&format!("| `{}` |", kind.name()))
+            include_str!("../../docs/09-troubleshooting/03-nodes.md")
+                .contains(&format!("| `{}` |", kind.name()))
         );
         for machine in [running(1), operator.clone()] {
             let facts = facts([with_fault(kind, machine), running(2)]);

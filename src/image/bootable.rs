@@ -15,7 +15,7 @@ use crate::first_stage;
 use crate::root::Root;
 use crate::space::TemporaryError;
 
-/// Chooses the root mode for `root` with this kernel and kernel line. `disk`: machines may install the image.
+/// Chooses the root mode for `root` with this kernel and kernel command line. `disk`: machines may install the image.
 pub(crate) fn choose(
     kernel: &Features,
     line: &str,

@@ -439,7 +439,7 @@ fn release(
     release
 }
 
-/// Refuses an invalid name, version or kernel line, and what `arch` lacks, before anything is built.
+/// Refuses an invalid name, version or kernel command line, and what `arch` lacks, before anything is built.
 /// A release is checked when it is encoded, so this encodes one with placeholder blobs.
 fn check_metadata(request: &BuildRequest, arch: Arch) -> anyhow::Result<()> {
     if request.disk {

@@ -7,7 +7,7 @@ use fabric::trust::Arch;
 use linux::tool::ARCH_TEST;
 use linux::{elf, file_head};
 use model::arch::{self, OWN};
-use model::kernel_line::Parsed;
+use model::kernel_cmdline::Parsed;
 use object::elf::{EM_AARCH64, EM_X86_64, Machine};
 
 /// The command that lets a computer run programs of another architecture.

@@ -34,7 +34,7 @@ const MICROCODE: [&str; 3] =
 /// Returns the kernel arguments of `release`, without the one that every build adds.
 pub(crate) fn arguments(release: &Release) -> String {
     let unpacked = root_memory::unpacked_arg_of(release);
-    let words = model::kernel_line::words(&release.cmdline).filter(|word| Some(*word) != unpacked);
+    let words = model::kernel_cmdline::words(&release.cmdline).filter(|word| Some(*word) != unpacked);
     words.collect::<Vec<_>>().join(" ")
 }
 

@@ -132,7 +132,7 @@ fn shortened(mut warnings: Vec<String>) -> Vec<String> {
 
 /// Returns the script that a node which knows no foreign images serves as the kernel.
 /// It fails at such a node, and that node's boot script goes on to the next one.
-/// The URL has no hardware address, because iPXE takes a relative URL with a colon for an absolute one.
+/// The URL has no MAC address, because iPXE takes a relative URL with a colon for an absolute one.
 fn forwarder() -> String {
     format!(
         "#!ipxe\nchain --timeout=10000 /{FORWARDED} && exit ||\n\
@@ -264,7 +264,7 @@ fn add_script(path: &Path, files: &mut Files, warnings: &mut Vec<String>) -> any
     files.add_bytes(Manifest::SCRIPT, path, format!("{}\n", text.trim()).into_bytes())
 }
 
-/// Estimates the length of the kernel line, without the arguments of the configuration.
+/// Estimates the length of the kernel command line, without the arguments of the configuration.
 fn longest_line(arguments: &str, start: &Start) -> usize {
     let url = "u".repeat(LONGEST_URL);
     let name = "n".repeat(63);

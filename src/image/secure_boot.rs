@@ -11,7 +11,7 @@ use fabric::id::Hash;
 use fabric::trust::{Arch, Loader, Release};
 use linux::efi::signatures::{self, Entry};
 use linux::tool::HASH_TO_LIST;
-use model::kernel_line::sealed;
+use model::kernel_cmdline::sealed;
 use model::secure_boot::{self, ENROLMENT, SIGNED_IMAGE, SIGNED_KERNEL, SIGNED_LINE, SignedImage};
 use operator::publish::Fabric;
 

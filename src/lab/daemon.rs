@@ -11,7 +11,7 @@
 //! | `hosts` | the interfaces, directories and programs of hosts |
 //! | `inspect` | node states and metrics |
 //! | `light` | light machines, and their reboots |
-//! | `machines` | the firmware, cards and disks of emulated machines |
+//! | `machines` | the firmware, NICs and disks of emulated machines |
 //! | `server` | answering requests on the socket |
 //! | `shell` | commands in machines, over a serial port |
 //! | `site` | the other computers of the site, and the watch over its leases |

@@ -16,7 +16,7 @@ use crate::boot_watch::Failure;
 use crate::daemon::Daemon;
 use crate::probe::HEALTH_LIMIT;
 use crate::show::Show;
-use crate::topology::devices::{CardModel, Disk};
+use crate::topology::devices::{Disk, NicModel};
 use crate::topology::families::Network;
 
 /// Names of the nodes in [`topology`].
@@ -52,13 +52,13 @@ pub struct Attempt {
     pub failure: Option<Failure>,
 }
 
-/// Returns the topology file of the lab for `image`, whose machines have this memory, card and disks.
+/// Returns the topology file of the lab for `image`, whose machines have this memory, NIC and disks.
 #[must_use]
 pub fn topology(
     image: &str,
     arch: Arch,
     memory_mib: u64,
-    card: CardModel,
+    card: NicModel,
     disks: &[Disk],
     health: &str,
     patience: u64,

@@ -34,7 +34,7 @@ use toml::Spanned;
 use crate::units::{Mebibytes, Time};
 use arch::ArchName;
 use check::Mistakes;
-use devices::{CardModel, Disk};
+use devices::{Disk, NicModel};
 use families::{BootOver, Network};
 use router::RouterSection;
 use secure_boot::SecureBoot;
@@ -43,7 +43,7 @@ use site::SiteSection;
 /// Default machine memory in MiB.
 const MEMORY: u32 = 1024;
 /// Default timeout for a machine to become healthy.
-const PATIENCE: std::time::Duration = std::time::Duration::from_secs(600);
+const TIMEOUT: std::time::Duration = std::time::Duration::from_secs(600);
 
 /// The contents of a topology file.
 #[derive(Debug, Clone, Default, Deserialize)]
@@ -124,8 +124,8 @@ pub(crate) struct Defaults {
     pub(crate) boot_over: Option<BootOver>,
     /// The machines' memory.
     pub(crate) memory: Option<Mebibytes>,
-    /// The model of the machines' network cards.
-    pub(crate) card: Option<CardModel>,
+    /// The model of the machines' NICs.
+    pub(crate) card: Option<NicModel>,
     /// Whether the machines have a TPM.
     pub(crate) tpm: Option<bool>,
     /// The state of the machines' Secure Boot.
@@ -134,7 +134,7 @@ pub(crate) struct Defaults {
     pub(crate) disks: Option<Spanned<Vec<Disk>>>,
     /// The protocol of their BMCs.
     pub(crate) bmc: Option<Protocol>,
-    /// How long their cards need for a link when Linux starts.
+    /// How long their NICs need for a link when Linux starts.
     pub(crate) link_delay: Option<Time>,
     /// The rate of their cables, both ways, and that of hosts.
     pub(crate) link: Option<Rate>,
@@ -224,11 +224,11 @@ pub struct MachineSection {
     /// Its processors.
     #[serde(default = "one")]
     pub(crate) cpus: u8,
-    /// Its network cards, all on its switch.
+    /// Its NICs, all on its switch.
     #[serde(default = "one")]
     pub(crate) cards: u8,
-    /// The model of its network cards.
-    pub(crate) card: Option<CardModel>,
+    /// The model of its NICs.
+    pub(crate) card: Option<NicModel>,
     /// Whether it has a graphics card.
     #[serde(default)]
     pub(crate) display: bool,
@@ -239,11 +239,11 @@ pub struct MachineSection {
     pub(crate) tpm: Option<bool>,
     /// The state of its Secure Boot.
     pub(crate) secure_boot: Option<SecureBoot>,
-    /// How long its card needs for a link when Linux starts.
+    /// How long its NIC needs for a link when Linux starts.
     pub(crate) link_delay: Option<Time>,
     /// The rate of its cable.
     pub(crate) link: Option<Rate>,
-    /// Its hardware address. With `count`, that of the first machine; the others get the following ones.
+    /// Its MAC address. With `count`, that of the first machine; the others get the following ones.
     pub(crate) mac: Option<Spanned<String>>,
     /// Its fixed address in the configuration.
     pub(crate) address: Option<Spanned<Ipv4Addr>>,
@@ -285,7 +285,7 @@ fn one() -> u8 {
 pub struct MachineInstance<'a> {
     /// Its name.
     pub(crate) name: String,
-    /// Its hardware address.
+    /// Its MAC address.
     pub(crate) mac: Mac,
     /// Its section in the file.
     pub text: &'a MachineSection,
@@ -418,7 +418,7 @@ impl Topology {
     /// Returns the timeout for a machine to become healthy.
     #[must_use]
     pub(crate) fn patience(&self) -> std::time::Duration {
-        self.patience.map_or(PATIENCE, |time| time.0)
+        self.patience.map_or(TIMEOUT, |time| time.0)
     }
 
     /// Returns the lab's name.

@@ -2,8 +2,8 @@
 //!
 //! A variable is the file `NAME-GUID`: four bytes of attributes, then the value. One `write` sets it as a whole.
 
-mod boot_card;
 mod boot_entry;
+mod boot_nic;
 pub mod event_log;
 pub mod signatures;
 
@@ -51,9 +51,9 @@ const OF_SHIM: [Variable; 2] =
 pub enum SecureBoot {
     /// Nothing.
     Off,
-    /// A shim, and through it the kernel. Initramfs and kernel line may be anybody's.
+    /// A shim, and through it the kernel. Initramfs and kernel command line may be anybody's.
     Shim,
-    /// The one file that has kernel, initramfs and kernel line.
+    /// The one file that has kernel, initramfs and kernel command line.
     Whole,
 }
 

@@ -1,4 +1,4 @@
-//! IPv4 addresses with prefix lengths, and hardware addresses and counters of network interfaces.
+//! IPv4 addresses with prefix lengths, and MAC addresses and counters of network interfaces.
 
 use std::time::Duration;
 
@@ -9,7 +9,7 @@ use nix::net::if_::InterfaceFlags;
 
 use crate::mac::Mac;
 
-/// How long a card may need for its link after its driver has reset it. 10GBASE-T and fast optics take up to 30 s.
+/// How long a NIC may need for its link after its driver has reset it. 10GBASE-T and fast optics take up to 30 s.
 pub const SLOWEST_LINK: Duration = Duration::from_secs(35);
 /// How long a switch port may need after that until other hosts answer. Spanning tree blocks it for 30 s.
 pub const SLOWEST_PORT: Duration = Duration::from_secs(45);
@@ -54,13 +54,13 @@ fn traffic_in(table: &str, interface: &str) -> Option<Traffic> {
     Some(Traffic { received: column(0)?, sent: column(8)? })
 }
 
-/// Returns the hardware address of `interface` as text, `52:54:00:…`.
+/// Returns the MAC address of `interface` as text, `52:54:00:…`.
 ///
 /// Uses netlink, because `/sys` shows the interfaces of the namespace in which it was mounted.
 ///
 /// # Errors
 /// If it has none, or there is no such interface; the message then lists the existing interfaces.
-pub fn hardware_address(interface: &str) -> anyhow::Result<String> {
+pub fn mac_address(interface: &str) -> anyhow::Result<String> {
     let entries: Vec<_> = addresses()?.collect();
     if let Some(mac) = entries.iter().filter(|entry| entry.interface_name == interface).find_map(mac_of) {
         return Ok(mac);
@@ -84,11 +84,11 @@ pub fn lacks_ethernet(interface: &str) -> bool {
     !own.is_empty() && !own.iter().any(is_ethernet)
 }
 
-/// Returns the name of the interface with the hardware address `mac`.
+/// Returns the name of the interface with the MAC address `mac`.
 ///
 /// # Errors
 /// If the kernel does not list the interfaces.
-pub fn by_hardware_address(mac: &str) -> anyhow::Result<Option<String>> {
+pub fn by_mac_address(mac: &str) -> anyhow::Result<Option<String>> {
     let found = addresses()?.find(|entry| mac_of(entry).as_deref() == Some(mac));
     Ok(found.map(|entry| entry.interface_name))
 }
@@ -123,7 +123,7 @@ mod tests {
 
     #[test]
     fn the_error_lists_the_existing_interfaces() {
-        let error = hardware_address("no-such-if0").unwrap_err().to_string();
+        let error = mac_address("no-such-if0").unwrap_err().to_string();
         assert!(error.contains("no-such-if0") && error.contains("this machine has"), "{error}");
     }
 }

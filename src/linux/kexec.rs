@@ -32,7 +32,7 @@ const SHUTDOWN_TIMEOUT: Duration = Duration::from_secs(10);
 /// How long writing to the disks may take before a forced reboot.
 const SYNC_TIMEOUT: Duration = Duration::from_secs(30);
 
-/// Loads `kernel` with the initramfs `initrd` and the kernel line `line`; [`Restart::Kexec`] boots it.
+/// Loads `kernel` with the initramfs `initrd` and the kernel command line `line`; [`Restart::Kexec`] boots it.
 /// Both files may be removed afterwards.
 ///
 /// # Errors

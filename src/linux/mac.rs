@@ -15,7 +15,7 @@ pub struct Mac(pub [u8; 6]);
 pub struct MacError;
 
 impl Mac {
-    /// Whether a card can have this address: it is neither a multicast address nor all zeros.
+    /// Whether a NIC can have this address: it is neither a multicast address nor all zeros.
     #[must_use]
     pub fn is_unicast(self) -> bool {
         self.0[0] & 1 == 0 && self.0 != [0; 6]

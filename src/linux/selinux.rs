@@ -36,7 +36,7 @@ pub enum Mode {
 /// The settings of a root whose init loads a policy.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Config {
-    /// The mode, unless the kernel line sets it.
+    /// The mode, unless the kernel command line sets it.
     pub mode: Mode,
     /// The directory of the policy, such as `/etc/selinux/targeted`.
     pub directory: String,

@@ -56,7 +56,7 @@ fn ask_servers(servers: &[String]) -> anyhow::Result<()> {
     programs::run("chronyd", &arguments)
 }
 
-/// Returns the times of the nodes on the kernel line, in seconds since 1970.
+/// Returns the times of the nodes on the kernel command line, in seconds since 1970.
 fn ask_nodes() -> Vec<u64> {
     let Ok(config) = NodeConfig::read(Path::new(CONFIG)) else { return Vec::new() };
     let port = config.http_port.unwrap_or(ports::HTTP);

@@ -2,10 +2,10 @@
 
 use std::collections::BTreeSet;
 
-/// The package of Ubuntu and Enterprise Linux, which has the files of all common cards.
+/// The package of Ubuntu and Enterprise Linux, which has the files of all common NICs.
 pub const COMPLETE_PACKAGE: &str = "linux-firmware";
 
-/// The packages of Debian 13, with the beginnings of their files for cards and disk controllers.
+/// The packages of Debian 13, with the beginnings of their files for NICs and disk controllers.
 const DEBIAN: [(&str, &[&str]); 11] = [
     ("firmware-bnx2", &["bnx2/"]),
     ("firmware-bnx2x", &["bnx2x/"]),

@@ -60,7 +60,7 @@ pub fn save(state: &Path, identity: &Identity, key: Option<&NodeKey>) -> anyhow:
     replace_file(&state.join(carry::IDENTITY), &serde_json::to_vec(identity)?)
 }
 
-/// Changes the card in the identity, when the machine boots over another one after all.
+/// Changes the NIC in the identity, when the machine boots over another one after all.
 pub fn set_mac(state: &Path, mac: String) -> anyhow::Result<()> {
     read(state).map_or(Ok(()), |identity| save(state, &Identity { mac, ..identity }, None))
 }

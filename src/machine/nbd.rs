@@ -32,7 +32,7 @@ const READ_ONLY: u64 = 0b11;
 /// The block size of a loop device. Both round their size down to it, and the two sizes must be equal.
 const BLOCK: u64 = 512;
 /// Seconds for which reads wait for a new socket before they fail: a year.
-const PATIENCE: u64 = 365 * 24 * 3600;
+const TIMEOUT: u64 = 365 * 24 * 3600;
 /// Milliseconds after which the kernel repeats a read that went to an earlier socket. Its default is 30 s. It also
 /// logs a line that often for each read that waits, and a serial console must keep up with 128 of them.
 const REPEAT_AFTER: &str = "3000";
@@ -51,7 +51,7 @@ impl Nbd {
             wide(SIZE, size / BLOCK * BLOCK),
             wide(BLOCK_SIZE, BLOCK),
             wide(SERVER_FLAGS, READ_ONLY),
-            wide(DEAD_CONNECTION_TIMEOUT, PATIENCE),
+            wide(DEAD_CONNECTION_TIMEOUT, TIMEOUT),
             sockets(socket)?,
         ];
         let answer = send(MODULE, "connect an NBD device", CONNECT, attributes, 0)?;

@@ -6,7 +6,7 @@
 //! | `observe`, [`repair`] | reads the kernel's network, and restores what it has lost |
 //! | [`serving`] | asks the kernel whether a node can serve, also on an operator's computer |
 //! | [`online`] | delays `network-online.target` |
-//! | [`ports`] | finds network cards by PCI address or hardware address |
+//! | [`ports`] | finds NICs by PCI address or MAC address |
 //! | [`netlink`], `generic`, `ethtool` | requests to the kernel |
 //! | [`ipv6`] | the machine's IPv6 address in the fabric |
 //! | [`managers`] | tells the image's own network manager what to leave alone |
@@ -34,8 +34,8 @@ use std::time::Duration;
 
 use config::configuration::layer::Interface;
 use config::network::attempts::Attempts;
-use config::network::cards;
 use config::network::links::{Links, Route, Step, Tuning, share_subnet, steps};
+use config::network::nics;
 use config::network::resolve::{Mistake, resolve};
 use config::network::{BOOT_VLAN, Base};
 use ipnet::{IpNet, Ipv4Net};
@@ -61,7 +61,7 @@ pub struct State {
     pub links: Links,
     /// A change that is not yet confirmed.
     pub trial: Option<NetworkTrial>,
-    /// The entries whose cards have not appeared yet.
+    /// The entries whose NICs have not appeared yet.
     #[serde(default)]
     pub awaited: Vec<String>,
 }
@@ -103,7 +103,7 @@ impl State {
         if let Some(state) = Self::read(directory) {
             return Ok(state);
         }
-        let (port, vlan) = card_of(interface);
+        let (port, vlan) = nic_of(interface);
         let gateway = gateway(interface)?;
         Ok(Self::new(Base { port, vlan, mac, address, families, gateway, routes: [].into(), mtu: None }))
     }
@@ -130,26 +130,25 @@ impl State {
     pub fn plan(&self, wanted: &BTreeMap<String, Interface>) -> Result<(Links, Vec<Mistake>), NetlinkError> {
         let observed = observe()?;
         let ports = ports::among(&observed);
-        let (mut next, mut mistakes) = resolve(wanted, &self.base, |card| ports::find(&ports, card));
+        let (mut next, mut mistakes) = resolve(wanted, &self.base, |nic| ports::find(&ports, nic));
         for (name, link) in &mut next {
-            // The boot card may be gone.
-            link.card =
-                self.links.get(name).filter(|_| *name == self.base.port).and_then(|it| it.card.clone());
+            // The boot NIC may be gone.
+            link.nic = self.links.get(name).filter(|_| *name == self.base.port).and_then(|it| it.nic.clone());
         }
         observed.identify(&mut next);
-        let taken = cards::name_by_entries(&mut next, wanted, &observed);
-        cards::keep_unresolved(&self.links, &mut next, &mistakes);
+        let taken = nics::name_by_entries(&mut next, wanted, &observed);
+        nics::keep_unresolved(&self.links, &mut next, &mistakes);
         mistakes.extend(taken);
         Ok((next, mistakes))
     }
 
-    /// Applies `next`, and reverts the earlier steps if one fails. Returns the ring sizes and offloads that cards
+    /// Applies `next`, and reverts the earlier steps if one fails. Returns the ring sizes and offloads that NICs
     /// rejected; these errors are not fatal.
     ///
     /// # Errors
     /// The step that failed.
     pub fn change(&mut self, mut next: Links) -> Result<Vec<String>, NetlinkError> {
-        self.rename_cards(&next)?;
+        self.rename_nics(&next)?;
         for (name, link) in next.iter_mut().filter(|(_, link)| link.tuning != Tuning::default()) {
             let known = self.links.get(name).map_or_default(|link| link.original.clone());
             let current = LinkIndex::of(name).and_then(|index| ethtool::current(index, &link.tuning));
@@ -158,7 +157,7 @@ impl State {
         let mut refused = Vec::new();
         for step in self.steps(&self.links, &next) {
             match (self.run(&step), &step) {
-                // A card that is gone gets its settings when it returns.
+                // A NIC that is gone gets its settings when it returns.
                 (Ok(()) | Err(NetlinkError::Missing(..)), _) => {}
                 (Err(error), Step::Tune(name, _)) => {
                     refused.push(format!("network: {name}: {:#}", anyhow::Error::from(error)));
@@ -179,14 +178,14 @@ impl State {
         Ok(refused)
     }
 
-    /// Gives the cards the names that they have in `next`. They keep their settings.
-    fn rename_cards(&mut self, next: &Links) -> Result<(), NetlinkError> {
+    /// Gives the NICs the names that they have in `next`. They keep their settings.
+    fn rename_nics(&mut self, next: &Links) -> Result<(), NetlinkError> {
         let observed = observe()?;
-        // The first stage's record does not know its card yet.
+        // The first stage's record does not know its NIC yet.
         observed.identify(&mut self.links);
-        let (renames, _) = cards::misnamed(next, &observed);
-        cards::rename_steps(&renames).iter().try_for_each(step::run)?;
-        let known = cards::between(&self.links, next);
+        let (renames, _) = nics::misnamed(next, &observed);
+        nics::rename_steps(&renames).iter().try_for_each(step::run)?;
+        let known = nics::between(&self.links, next);
         if !known.is_empty() {
             self.record_names(&known);
             self.repair(&mut Attempts::default(), Duration::ZERO, false)?;
@@ -270,7 +269,7 @@ fn separate_arp(links: &Links) {
         }
         for (setting, value) in [("arp_ignore", "1"), ("arp_announce", "2")] {
             let path = format!("/proc/sys/net/ipv4/conf/{name}/{setting}");
-            // Any other value is somebody's choice. The file is missing while the card is gone.
+            // Any other value is somebody's choice. The file is missing while the NIC is gone.
             if std::fs::read_to_string(&path).is_ok_and(|now| now.trim() == "0") {
                 let _ = std::fs::write(path, value);
             }
@@ -278,7 +277,7 @@ fn separate_arp(links: &Links) {
     }
 }
 
-/// Returns the interfaces to their state after a boot of the kernel: cards are down and have no address, and no others exist.
+/// Returns the interfaces to their state after a boot of the kernel: NICs are down and have no address, and no others exist.
 ///
 /// `directory` has the [`State`], which knows the MTUs, rules and tuning to revert. Skips what the kernel refuses.
 pub fn reset(directory: &Path) {
@@ -298,14 +297,14 @@ pub fn reset(directory: &Path) {
     }
 }
 
-/// Returns the card of the first stage's `interface`, and the tag if that is a boot VLAN.
-pub fn card_of(interface: &str) -> (String, Option<u16>) {
+/// Returns the NIC of the first stage's `interface`, and the tag if that is a boot VLAN.
+pub fn nic_of(interface: &str) -> (String, Option<u16>) {
     let tagged = || {
         let id = interface.strip_prefix(BOOT_VLAN)?.parse().ok()?;
         let mut entries = std::fs::read_dir(Path::new("/sys/class/net").join(interface)).ok()?.flatten();
-        let card =
+        let nic =
             entries.find_map(|entry| Some(entry.file_name().to_str()?.strip_prefix("lower_")?.to_owned()))?;
-        Some((card, Some(id)))
+        Some((nic, Some(id)))
     };
     tagged().unwrap_or_else(|| (interface.to_owned(), None))
 }

@@ -14,7 +14,7 @@ use std::os::unix::fs::{OpenOptionsExt, symlink};
 use std::path::{Component, Path};
 
 use anyhow::{Context, ensure};
-use model::kernel_line::sealed;
+use model::kernel_cmdline::sealed;
 use model::paths::PROGRAM;
 use nix::mount::{MntFlags, MsFlags, mount, umount2};
 
@@ -47,7 +47,7 @@ const SYMLINK: u32 = 0o120_000;
 pub struct Next<'a> {
     /// Its files.
     pub carried: Carried<'a>,
-    /// Its kernel line, which only the first stage and the node read.
+    /// Its kernel command line, which only the first stage and the node read.
     pub line: &'a str,
     /// Whether the blobs are on the filesystem of the state directory. A store on a disk keeps them by itself.
     pub links_blobs: bool,

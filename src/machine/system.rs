@@ -19,6 +19,7 @@
 mod accounts;
 mod distribution;
 pub mod drift;
+pub mod dry_run;
 pub mod inquiry;
 mod lines;
 pub mod live;
@@ -27,7 +28,6 @@ mod notes;
 pub mod packages;
 pub mod plan;
 mod present;
-pub mod trial;
 mod units;
 
 use std::collections::{BTreeMap, BTreeSet};

@@ -79,13 +79,13 @@ pub fn on_trial(version: &str) -> String {
 
 /// What became of the build that a decision is about.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Meant {
+pub enum BuildLookup {
     /// The build exists.
     Release(ObjectId),
     /// An operator has removed the build. Its name may now be that of another build.
     Removed,
     /// Another build has its name, and this table has not received its head yet.
-    NotHere,
+    NotReceived,
 }
 
 /// Returns the version that names only the build `release` of `version`.
@@ -149,17 +149,17 @@ pub fn named_by(heads: &Heads, decision: &str, image: &str, version: &str, arch:
 
 /// Returns the release that the signer of the head called `decision` meant by a version.
 /// `None` if the head does not say: the version then means what it names now.
-pub fn meant(heads: &Heads, decision: &str, image: &str, version: &str, arch: Arch) -> Option<Meant> {
+pub fn meant(heads: &Heads, decision: &str, image: &str, version: &str, arch: Arch) -> Option<BuildLookup> {
     let build = named_by(heads, decision, image, version, arch)?;
     let usual = find(heads, image, version, arch).filter(|release| build.is(*release));
     let other = || rivals(heads, image, version, arch).into_iter().find(|release| build.is(*release));
     if let Some(release) = usual.or_else(other) {
-        return Some(Meant::Release(release));
+        return Some(BuildLookup::Release(release));
     }
     let name = Head::version(image, version, arch);
     let mut known = heads.get(&name).into_iter().chain(heads.lost_of(&name)).peekable();
     let is_unseen = known.peek().is_some() && known.all(|it| it.basis.history.never_had(&build.release));
-    Some(if is_unseen { Meant::NotHere } else { Meant::Removed })
+    Some(if is_unseen { BuildLookup::NotReceived } else { BuildLookup::Removed })
 }
 
 /// Returns the version that names `release`, if it is a build of `image`.

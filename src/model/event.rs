@@ -197,7 +197,7 @@ pub enum Event {
         node: String,
         /// The name that it reports.
         name: String,
-        /// The hardware address that it reports; may be empty.
+        /// The MAC address that it reports; may be empty.
         mac: String,
         /// Its address.
         address: String,
@@ -259,7 +259,7 @@ pub enum Event {
     NotNeeded,
     /// A step of a DHCP exchange.
     Dhcp {
-        /// Hardware address of the client.
+        /// MAC address of the client.
         mac: String,
         /// Client class.
         class: String,
@@ -274,7 +274,7 @@ pub enum Event {
     },
     /// Another DHCP server gives a boot file of its own to a machine that this node would boot.
     OtherBootFile {
-        /// Hardware address of the machine.
+        /// MAC address of the machine.
         mac: String,
         /// That server.
         server: Ipv4Addr,
@@ -283,7 +283,7 @@ pub enum Event {
     },
     /// The firmware of a machine that this node has answered is U-Boot.
     UBoot {
-        /// Hardware address of the machine.
+        /// MAC address of the machine.
         mac: String,
     },
     /// The machines that this node boots beside another DHCP server.
@@ -299,7 +299,7 @@ pub enum Event {
     DhcpResumed,
     /// A step of a machine's boot after DHCP.
     BootStage {
-        /// Its hardware address.
+        /// Its MAC address.
         mac: String,
         /// Its DHCP class; `elsewhere` if another node gave it its address.
         class: String,
@@ -318,7 +318,7 @@ pub enum Event {
     },
     /// A machine that boots from this node reports that a phase of its first stage failed. It tries again.
     MachineFailed {
-        /// Its hardware address.
+        /// Its MAC address.
         mac: String,
         /// Its address.
         #[serde(default, skip_serializing_if = "Option::is_none")]
@@ -619,7 +619,7 @@ pub enum Event {
     BootChecked {
         /// Name and version of the image: `NAME@VERSION`.
         image: String,
-        /// The kernel line that a boot script would give it.
+        /// The kernel command line that a boot script would give it.
         line: String,
         /// Whether it has started the signed image of that release.
         runs: bool,

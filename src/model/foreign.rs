@@ -8,7 +8,7 @@
 //! | kernel | a script that sends the clients of an earlier node on to another node |
 //! | first stage | the [`Manifest`] |
 //! | root | all files, one after the other |
-//! | kernel line | the [`arguments`] |
+//! | kernel command line | the [`arguments`] |
 //!
 //! The head `foreign/NAME` says that an image is foreign, for stores that do not have its releases.
 

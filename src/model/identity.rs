@@ -34,7 +34,7 @@ pub const WAITING: &str = "waiting";
 pub const LISTED: &str = ".listed";
 /// Longest problem (bytes): an [`Identity`] must fit into a record.
 const MAX_PROBLEM: usize = 190;
-/// Longest hardware address or fingerprint (bytes).
+/// Longest MAC address or fingerprint (bytes).
 const MAX_WORD: usize = 17;
 
 /// When machines keep their key across reboots.
@@ -141,7 +141,7 @@ impl fmt::Display for KeySource {
 pub struct Identity {
     /// Where the key comes from.
     pub source: KeySource,
-    /// The hardware address of the boot link.
+    /// The MAC address of the boot link.
     pub mac: String,
     /// Whether Secure Boot is on.
     pub secure_boot: bool,
@@ -229,9 +229,9 @@ mod tests {
         assert_eq!(KeepIdentity::ALL.map(lasts), [[false, true], [true, true], [false, false]]);
         assert_eq!(KeepIdentity::of(&Heads::default()), KeepIdentity::Auto);
         for keep in KeepIdentity::ALL {
-            assert_eq!(crate::kernel_line::Parsed::read(&keep.argument()).line.keep_identity, keep);
+            assert_eq!(crate::kernel_cmdline::Parsed::read(&keep.argument()).line.keep_identity, keep);
         }
-        assert!(crate::kernel_line::check("bootfabric.keep-identity=yes").unwrap_err().contains("always"));
+        assert!(crate::kernel_cmdline::check("bootfabric.keep-identity=yes").unwrap_err().contains("always"));
     }
 
     #[test]

@@ -9,8 +9,8 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use serde::{Deserialize, Serialize};
 
-use crate::kernel_line;
-use crate::kernel_line::root::Compression;
+use crate::kernel_cmdline;
+use crate::kernel_cmdline::root::Compression;
 
 /// The file of the first stage with its kernel's [`Features`].
 pub const FILE: &str = "/etc/bootfabric/kernel.json";
@@ -131,12 +131,12 @@ impl Features {
         self.lacking(&ATTRIBUTES).is_some()
     }
 
-    /// Checks that the kernel starts SELinux with the kernel line `line` (linux/security/security.c).
+    /// Checks that the kernel starts SELinux with the kernel command line `line` (linux/security/security.c).
     ///
     /// # Errors
     /// Why it does not, with the remedy; `None` if `line` turns it off.
     fn starts_selinux(&self, line: &str) -> Result<(), Option<String>> {
-        let last = |key| kernel_line::values(line, key).last();
+        let last = |key| kernel_cmdline::values(line, key).last();
         let is_off = last("selinux").is_some_and(|value| value == "0");
         if is_off && !self.lacks("SECURITY_SELINUX_BOOTPARAM") {
             return Err(None);

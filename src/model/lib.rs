@@ -18,8 +18,8 @@
 //! | [`health_checks`] | which files are health checks |
 //! | [`identity`] | where a machine's key comes from; admission by the configuration's list |
 //! | [`kernel_features`] | what a kernel can do, and the root modes in which an image can boot |
-//! | [`kernel_line`] | the kernel arguments `bootfabric.*` |
-//! | [`line_end`] | arguments that would hide later ones on the kernel line |
+//! | [`kernel_cmdline`] | the kernel arguments `bootfabric.*` |
+//! | [`line_end`] | arguments that would hide later ones on the kernel command line |
 //! | [`limits`] | limits of a node: upload rate, connections, open files |
 //! | [`names`] | the names of machines and images |
 //! | [`node_options`] | the options that a node starts with |
@@ -49,8 +49,8 @@ pub mod families;
 pub mod foreign;
 pub mod health_checks;
 pub mod identity;
+pub mod kernel_cmdline;
 pub mod kernel_features;
-pub mod kernel_line;
 pub mod limits;
 pub mod line_end;
 pub mod names;

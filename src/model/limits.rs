@@ -1,4 +1,4 @@
-//! Limits of a node: those that an operator sets, on the command line or the kernel line, and the number of open files.
+//! Limits of a node: those that an operator sets, on the command line or the kernel command line, and the number of open files.
 //!
 //! Parses and checks them; the services enforce them.
 

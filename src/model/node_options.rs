@@ -12,8 +12,8 @@ use pxe::dhcp::config::ProxyStyle;
 use serde::{Deserialize, Serialize};
 
 use crate::families::Families;
-use crate::kernel_line::KernelLine;
-use crate::kernel_line::root::{RootOptions, Seed};
+use crate::kernel_cmdline::KernelCmdline;
+use crate::kernel_cmdline::root::{RootOptions, Seed};
 use crate::limits::Limits;
 use crate::paths::replace_file;
 use crate::paths::{STATE, STORE};
@@ -71,7 +71,7 @@ impl From<DhcpMode> for ProxyStyle {
 pub struct NodeConfig {
     /// The interface of the boot link.
     pub interface: String,
-    /// That interface's hardware address, `52:54:00:…`.
+    /// That interface's MAC address, `52:54:00:…`.
     pub mac: String,
     /// The node's IPv4 address, or without IPv4 its number; `None` until it has chosen one.
     pub address: Option<Ipv4Net>,
@@ -114,7 +114,7 @@ pub struct NodeConfig {
     /// Limits that the operator set.
     #[serde(default)]
     pub limits: Limits,
-    /// Options of the kernel line about the root.
+    /// Options of the kernel command line about the root.
     #[serde(default)]
     pub root: RootOptions,
     /// File or device for events.
@@ -175,7 +175,7 @@ impl NodeConfig {
 
     /// Returns this configuration with what the kernel command line says.
     #[must_use]
-    pub fn with_line(self, line: &KernelLine) -> Self {
+    pub fn with_line(self, line: &KernelCmdline) -> Self {
         Self {
             address: line.address,
             families: line.families(),

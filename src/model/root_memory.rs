@@ -2,8 +2,8 @@
 
 use fabric::trust::{Release, RootMode};
 
-use crate::kernel_line::root::RootSize;
-use crate::kernel_line::{Parsed, words};
+use crate::kernel_cmdline::root::RootSize;
+use crate::kernel_cmdline::{Parsed, words};
 
 /// Bytes of kernel memory for each file, directory or link in RAM, besides its content.
 pub const PER_INODE: u64 = 1024;

@@ -40,7 +40,7 @@ pub const SECOND_STAGE: &str = "grubx64.efi";
 pub const SHIM_HEAD: &str = "secure-boot/shim";
 /// The directory of the first stage with the updates that enrol the fabric's keys: `db.auth`, `KEK.auth`, `PK.auth`.
 pub const ENROLMENT: &str = "/etc/bootfabric/enrol";
-/// The file of the first stage with a copy of the signed image's kernel line.
+/// The file of the first stage with a copy of the signed image's kernel command line.
 pub const SIGNED_LINE: &str = "/etc/bootfabric/signed-line";
 
 /// Returns the hash of the certificate that signs the fabric's images; `None` if Secure Boot is off.

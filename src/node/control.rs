@@ -75,17 +75,17 @@ pub enum Request {
     },
     /// The hardware of machines.
     Hardware {
-        /// The machines' hardware addresses.
+        /// The machines' MAC addresses.
         macs: Vec<String>,
     },
-    /// The versions, the kernel line and the logs of a machine, without secrets.
+    /// The versions, the kernel command line and the logs of a machine, without secrets.
     Diagnostics {
-        /// The machine's hardware address; by default this node's.
+        /// The machine's MAC address; by default this node's.
         mac: Option<Mac>,
     },
     /// The last packets of a machine's boots.
     Trace {
-        /// The machine's hardware address.
+        /// The machine's MAC address.
         mac: Mac,
     },
     /// The node's fabric and store.
@@ -93,7 +93,7 @@ pub enum Request {
     /// Fetch what the peers know, for a command that is about to sign. The answer is a
     /// [`Contact`](crate::peers::publish::Contact).
     CatchUp,
-    /// The boots that machines are in, by their hardware addresses. Each start of a kernel has another number.
+    /// The boots that machines are in, by their MAC addresses. Each start of a kernel has another number.
     Boots,
     /// Whether a node serves this file with `up --files`, or may do so.
     ServesFile {

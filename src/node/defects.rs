@@ -7,7 +7,7 @@ use fabric::heads::Heads;
 use fabric::id::{BlobId, ObjectId};
 use fabric::store::Store;
 use fabric::trust::{Release, TrustRoot};
-use machine::system::trial;
+use machine::system::dry_run;
 use operator::publish::Fabric;
 use parking_lot::Mutex;
 
@@ -50,7 +50,7 @@ impl DefectFinder {
             let look = || {
                 let blob = self.fabric.store.blob(&root).filter(|blob| blob.is_complete())?;
                 // A root that cannot be read would otherwise be tried each second.
-                Some(trial::has_program(&blob.path(), name).unwrap_or(true))
+                Some(dry_run::has_program(&blob.path(), name).unwrap_or(true))
             };
             remembered(&self.programs, (root, name.to_owned()), look).unwrap_or(true)
         };

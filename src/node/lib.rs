@@ -72,7 +72,7 @@
 //! | `recorder` | `peers/diagnostics/journal` | the last events, for bug reports | restart | first |
 //! | `lease` | `own/lease` | `lease`, `Lease` in `faults` | restart | first |
 //! | `lease-ipv6` | `own/lease/ipv6` | without IPv4, `Lease` in `faults` | restart | first |
-//! | `network` | `own/network` | `link`, `new_address`, `is_network_checked`, `cards`, `Network` in `faults` | restart | first |
+//! | `network` | `own/network` | `link`, `new_address`, `is_network_checked`, `nics`, `Network` in `faults` | restart | first |
 //! | `ssh-client` | `own/hosts/ssh_client` | | restart | first |
 //! | `neighbour-table` | `own/neighbour_table` | | restart | first |
 //! | `router` | `own/router` | `silent_router` | restart | first |

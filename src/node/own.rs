@@ -1,7 +1,7 @@
 //! The machine that the node runs on: its release, its system, its network, its next boot and its upgrade.
 
+mod booting_machines;
 pub(crate) mod crash;
-mod demand;
 mod disk;
 pub(crate) mod download;
 pub(crate) mod early_chunks;

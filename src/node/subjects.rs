@@ -34,7 +34,7 @@ pub(crate) use self::fabric::{
 };
 pub(crate) use self::faults::{FaultOutput, FaultSource, Faults};
 pub(crate) use self::fitness::{Fault, FilesSummary, Fitness, WITNESSES};
-pub(crate) use self::machine::{Cards, Configured, Downloaded, Fetched, Link, Offer, OwnStep, Phase, Wanted};
+pub(crate) use self::machine::{Configured, Downloaded, Fetched, Link, Nics, Offer, OwnStep, Phase, Wanted};
 pub(crate) use self::options::{Options, name_in};
 pub(crate) use self::role::{Origin, Role};
 pub(crate) use self::services::{Dhcp, Identity, Services, Site};
@@ -173,8 +173,8 @@ subjects! {
         new_address: Option<NewAddress>,
         /// Whether the node has checked that it can serve, whatever the result.
         is_network_checked: bool,
-        /// The machine's cards, and the settings that they lack.
-        cards: Cards,
+        /// The machine's NICs, and the settings that they lack.
+        nics: Nics,
         /// What the firmware has refused: the fabric's keys, or a revocation.
         firmware_problems: Vec<String>,
         /// Why the installed disk does not follow the fabric's version.

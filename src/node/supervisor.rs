@@ -183,7 +183,7 @@ mod tests {
     use super::*;
     use crate::subjects::Writer;
 
-    const PATIENCE: Duration = Duration::from_secs(60);
+    const TIMEOUT: Duration = Duration::from_secs(60);
 
     /// Begins a change that lasts until the test lets it end.
     struct Changing(Option<(oneshot::Sender<()>, oneshot::Receiver<()>)>);
@@ -209,7 +209,7 @@ mod tests {
         let mut shutdown = std::pin::pin!(supervisor.begin_shutdown());
         assert!(timeout(Duration::from_millis(100), &mut shutdown).await.is_err());
         end.send(()).unwrap();
-        timeout(PATIENCE, shutdown).await.unwrap();
+        timeout(TIMEOUT, shutdown).await.unwrap();
     }
 
     /// Panics in its first run.
@@ -255,7 +255,7 @@ mod tests {
         let writer = Writer::default();
         let runs = writer.reader();
         tasks.spawn(Flaky::<false>(writer));
-        timeout(PATIENCE, runs.until(|runs| *runs == 2)).await.unwrap();
+        timeout(TIMEOUT, runs.until(|runs| *runs == 2)).await.unwrap();
         assert_eq!(events.try_recv().unwrap().event, failure("flaky", "it panicked: run 1 is bad", true));
         assert!(tasks.fatal().now_or_never().is_none());
         tasks.begin_shutdown().await;
@@ -266,7 +266,7 @@ mod tests {
     async fn a_task_that_cannot_restart_ends_the_node_when_it_panics() {
         let (mut tasks, mut events) = supervisor();
         tasks.spawn(Flaky::<true>(Writer::default()));
-        let error = timeout(PATIENCE, tasks.fatal()).await.unwrap();
+        let error = timeout(TIMEOUT, tasks.fatal()).await.unwrap();
         assert_eq!(format!("{error:#}"), "the node's task `flaky` failed: it panicked: run 1 is bad");
         assert_eq!(events.try_recv().unwrap().event, failure("flaky", "it panicked: run 1 is bad", false));
     }
@@ -281,7 +281,7 @@ mod tests {
         });
         done.send(Ok(())).unwrap();
         broken.send(Err(anyhow!("the swarm has ended"))).unwrap();
-        timeout(PATIENCE, tasks.fatal()).await.unwrap();
+        timeout(TIMEOUT, tasks.fatal()).await.unwrap();
         assert_eq!(events.try_recv().unwrap().event, failure("ends", "the swarm has ended", false));
         tasks.begin_shutdown().await;
         late.send(Err(anyhow!("the swarm has ended"))).expect("a task that stops last still runs");

@@ -8,7 +8,7 @@ use fabric::swarm::{MAX_AGE, NewRecord};
 
 /// Leases, by their holder.
 pub(crate) const LEASES: u8 = 1;
-/// States of machines, by hardware address.
+/// States of machines, by MAC address.
 pub(crate) const STATES: u8 = 2;
 /// SSH host keys, by their type.
 pub(crate) const HOST_KEYS: u8 = 3;
@@ -20,7 +20,7 @@ pub(crate) const IDENTITIES: u8 = 7;
 pub(crate) const OBSTACLES: u8 = 8;
 /// The chunks that boots read, by their root.
 pub(crate) const BOOT_SETS: u8 = 9;
-/// The machines of which the author keeps the log of a failed boot or a crash, by hardware address.
+/// The machines of which the author keeps the log of a failed boot or a crash, by MAC address.
 pub(crate) const BOOT_LOGS: u8 = 10;
 /// The author's public key, for encrypted files.
 pub(crate) const PUBLIC_KEYS: u8 = 11;

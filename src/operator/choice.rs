@@ -25,7 +25,7 @@ use fabric::heads::Heads;
 use fabric::id::ObjectId;
 use fabric::trust::{Arch, Head, Settings};
 use linux::mac::Mac;
-use model::builds::{self, Meant};
+use model::builds::{self, BuildLookup};
 use model::foreign::once::Orders;
 use model::foreign::{self, once};
 use model::names::split;
@@ -39,7 +39,7 @@ pub use self::cohorts::Cohort;
 pub struct BootingMachine<'a> {
     /// Its name in the configuration.
     pub name: Option<&'a str>,
-    /// Its hardware address.
+    /// Its MAC address.
     pub mac: Option<Mac>,
     /// Whether its firmware has just asked for an address.
     pub from_firmware: bool,
@@ -291,7 +291,7 @@ impl<'a> Chooser<'a> {
         let finished = known.rollout.action == Action::Finished;
         let reason = Reason::Rollout { group: known.group.to_owned(), finished };
         match self.find(&format!("{HEAD}{}", known.group), label, arch, reason) {
-            Err(error) if !error.is::<NotHere>() => self.configured(machine, arch),
+            Err(error) if !error.is::<NotReceived>() => self.configured(machine, arch),
             found => found,
         }
     }
@@ -321,7 +321,7 @@ impl<'a> Chooser<'a> {
 /// The build that an operator has chosen exists, and its head has not arrived.
 #[derive(Debug, thiserror::Error)]
 #[error("two builds are called {0}, and the chosen one has not arrived yet")]
-struct NotHere(String);
+struct NotReceived(String);
 
 /// Returns the release that the signer of the head called `decision` meant by `image`: `NAME` or `NAME@VERSION`.
 ///
@@ -330,9 +330,9 @@ struct NotHere(String);
 pub fn release_meant(heads: &Heads, decision: &str, image: &str, arch: Arch) -> anyhow::Result<ObjectId> {
     let (name, version) = split(image);
     match version.and_then(|version| builds::meant(heads, decision, name, version, arch)) {
-        Some(Meant::Release(release)) => Ok(release),
-        Some(Meant::NotHere) => Err(NotHere(image.to_owned()).into()),
-        Some(Meant::Removed) => {
+        Some(BuildLookup::Release(release)) => Ok(release),
+        Some(BuildLookup::NotReceived) => Err(NotReceived(image.to_owned()).into()),
+        Some(BuildLookup::Removed) => {
             find_release(heads, image, Some(arch))?;
             bail!(
                 "{image} was removed and built again: to use the new build, repeat the command that chose it"

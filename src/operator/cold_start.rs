@@ -76,8 +76,8 @@ pub struct ColdStart<'a> {
 pub struct Prospect<'a> {
     /// The name under which the configuration would recognise it.
     pub listed_as: Option<&'a str>,
-    /// Whether the configuration has its hardware address.
-    pub is_card_listed: bool,
+    /// Whether the configuration has its MAC address.
+    pub is_nic_listed: bool,
     /// What would stop it; empty if it would boot.
     pub obstacles: Vec<Obstacle>,
     /// What it would not get, because it is unknown.
@@ -187,12 +187,12 @@ impl<'a> ColdStart<'a> {
         let listed: BTreeSet<&str> = configuration.names().collect();
         let mut prospects = Vec::new();
         for machine in machines {
-            let by_card = machine.mac.and_then(|mac| by_mac.get(&mac.0));
+            let by_nic = machine.mac.and_then(|mac| by_mac.get(&mac.0));
             let by_name = if machine.mac.is_some() { &otherwise } else { &listed };
-            let listed_as = by_card.or(by_name.get(machine.name.as_str())).copied();
+            let listed_as = by_nic.or(by_name.get(machine.name.as_str())).copied();
             prospects.push(Prospect {
                 listed_as,
-                is_card_listed: by_card.is_some(),
+                is_nic_listed: by_nic.is_some(),
                 obstacles: Vec::new(),
                 withheld: Vec::new(),
             });
@@ -278,12 +278,12 @@ impl<'a> ColdStart<'a> {
         let listed =
             prospect.listed_as.filter(|name| by_list.contains(name) && !list::is_revoked(self.heads, name));
         match listed {
-            Some(name) if prospect.is_card_listed || machine.mac.is_none() => {
+            Some(name) if prospect.is_nic_listed || machine.mac.is_none() => {
                 (!is_member(self.heads, &list::member_name(name))).then_some(Obstacle::NoMembership)
             }
             _ if is_admitted_by_hand => None,
-            // The list knows a machine only by its hardware address.
-            Some(_) => Some(Obstacle::OtherCard),
+            // The list knows a machine only by its MAC address.
+            Some(_) => Some(Obstacle::OtherNic),
             None => Some(Obstacle::NotAdmitted),
         }
     }

@@ -7,7 +7,7 @@ use fabric::heads::Heads;
 use serde::{Deserialize, Serialize};
 
 use crate::author::{Approver, Author};
-use crate::plan::{Mandate, Plan, Question, Refused};
+use crate::plan::{CommitAction, Plan, Question, Refused};
 use crate::publish::{Fabric, Publication, Published};
 use crate::view::View;
 use crate::{decisions, judge};
@@ -60,18 +60,18 @@ pub fn commit(
         target.ask(question)?;
     }
     match &plan.mandate {
-        Mandate::Nothing => return Ok(None),
-        Mandate::Switching(machines) => {
+        CommitAction::Nothing => return Ok(None),
+        CommitAction::Switching(machines) => {
             return approve_switching(target, view, author, machines).map(|()| None);
         }
-        Mandate::Decision | Mandate::Unlogged => approve(target, view, author, plan)?,
-        Mandate::Rule => {}
+        CommitAction::Decision | CommitAction::Unlogged => approve(target, view, author, plan)?,
+        CommitAction::Rule => {}
     }
 
     let fabric = view.fabric;
     let mut publication = plan.publication().clone();
     publication.check_conflicts(fabric, &target.heads()?)?;
-    if plan.mandate != Mandate::Unlogged {
+    if plan.mandate != CommitAction::Unlogged {
         decisions::record(&mut publication, fabric, author, view.moment)?;
     }
     match target.deliver(fabric, Approved(publication)) {

@@ -56,7 +56,7 @@ pub struct System {
 pub struct Machine {
     /// Its name; empty if unknown.
     pub name: String,
-    /// Its hardware address.
+    /// Its MAC address.
     pub mac: Option<Mac>,
     /// Its latest address.
     pub address: Option<Ipv4Addr>,
@@ -86,7 +86,7 @@ pub struct Machine {
 }
 
 impl Machine {
-    /// Returns its name, else its hardware address.
+    /// Returns its name, else its MAC address.
     #[must_use]
     pub fn label(&self) -> String {
         match self.mac {
@@ -152,7 +152,7 @@ pub fn check_arch<'a>(
 
 /// Lists each machine of `configuration` once among the `seen` ones.
 ///
-/// Nodes have an entry for each card of a machine, and none for a machine without a hardware address.
+/// Nodes have an entry for each NIC of a machine, and none for a machine without a MAC address.
 /// Machines that no node has seen get the stage `unseen`.
 pub fn complete(
     seen: Vec<Machine>,

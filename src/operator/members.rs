@@ -11,7 +11,7 @@ use fabric::swarm::Waiting;
 use linux::mac::Mac;
 use model::identity::voucher::Refusal;
 use model::identity::{Identity, KeySource};
-use model::kernel_line::value::default_name;
+use model::kernel_cmdline::value::default_name;
 use serde::{Deserialize, Serialize};
 
 use crate::publish::Fabric;
@@ -105,7 +105,7 @@ pub struct WaitingStatus {
     pub node: NodeId,
     /// The name that it reports.
     pub name: String,
-    /// The hardware address that it reports; may be empty.
+    /// The MAC address that it reports; may be empty.
     pub mac: String,
     /// Its address.
     pub address: std::net::IpAddr,
@@ -196,12 +196,12 @@ impl Members {
         Ok(members)
     }
 
-    /// Names the waiting machines by their hardware addresses. They cannot read the configuration themselves.
+    /// Names the waiting machines by their MAC addresses. They cannot read the configuration themselves.
     pub fn name_by(&mut self, configuration: &Configuration) {
         for machine in &mut self.waiting {
             let Some(name) = configuration.name_of(machine.mac.parse().ok(), None) else { continue };
             // A name among the kernel arguments takes precedence.
-            if !model::kernel_line::sets(configuration.kernel_args(Some(name)), "bootfabric.name") {
+            if !model::kernel_cmdline::sets(configuration.kernel_args(Some(name)), "bootfabric.name") {
                 self.reported.insert(machine.node, machine.name.clone());
                 machine.name = name.to_owned();
             }

@@ -61,7 +61,7 @@ use model::decision::Decision;
 
 pub use self::caution::Caution;
 pub use self::configure::{is_in_force, matches_list};
-pub use self::effects::{Effect, Setback, Unchecked};
+pub use self::effects::{Effect, Regression, Unchecked};
 pub use self::note::Note;
 pub use self::outcome::Outcome;
 pub use self::question::{Asked, Question};
@@ -72,7 +72,7 @@ use crate::publish::{Publication, Signer};
 pub use crate::request::Harm;
 use crate::request::Request;
 use crate::rollouts::Choices;
-use crate::view::{Sight, View};
+use crate::view::{ClusterView, View};
 
 /// The answer to a request.
 #[derive(Debug)]
@@ -245,7 +245,7 @@ impl Refused {
 
 /// Refuses a plan that must know which machines run, if the node is cut off.
 fn require_contact(view: &View<'_>, remedy: &str) -> Result<(), Refused> {
-    if view.sight == Sight::CutOff {
+    if view.sight == ClusterView::CutOff {
         Err(Refused::cut_off("it is unknown which machines run", remedy))
     } else {
         Ok(())
@@ -254,7 +254,7 @@ fn require_contact(view: &View<'_>, remedy: &str) -> Result<(), Refused> {
 
 /// What [`commit`](crate::commit::commit) does with a plan.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(crate) enum Mandate {
+pub(crate) enum CommitAction {
     /// Nothing: the request is fulfilled already, or is a dry run.
     Nothing,
     /// Gets it approved, logs it and publishes it.
@@ -271,7 +271,7 @@ pub(crate) enum Mandate {
 #[derive(Debug)]
 pub struct Plan {
     publication: Publication,
-    pub(crate) mandate: Mandate,
+    pub(crate) mandate: CommitAction,
     pub(crate) effects: Vec<Effect>,
     cautions: Vec<Caution>,
     pub(crate) questions: Vec<Question>,
@@ -307,7 +307,7 @@ impl Plan {
 
     /// Returns the plan for a `publication`, which leads to `after`.
     fn of(view: &View<'_>, publication: Publication, after: Option<Choices<'static>>) -> Self {
-        let mut plan = Self { publication, mandate: Mandate::Decision, after, ..Self::nothing() };
+        let mut plan = Self { publication, mandate: CommitAction::Decision, after, ..Self::nothing() };
         if let Some(after) = &plan.after {
             plan.effects = effects::compare(view, after);
             plan.cautions = caution::compare(view, after, &plan.publication);
@@ -319,7 +319,7 @@ impl Plan {
     fn nothing() -> Self {
         Self {
             publication: Publication::default(),
-            mandate: Mandate::Nothing,
+            mandate: CommitAction::Nothing,
             effects: Vec::new(),
             cautions: Vec::new(),
             questions: Vec::new(),
@@ -348,13 +348,13 @@ impl Plan {
         Ok(self)
     }
 
-    fn under(self, mandate: Mandate) -> Self {
+    fn under(self, mandate: CommitAction) -> Self {
         Self { mandate, ..self }
     }
 
     /// Makes it the plan that signs nothing, if it has no heads.
     fn unless_empty(self) -> Self {
-        if self.publication.heads.is_empty() { self.under(Mandate::Nothing) } else { self }
+        if self.publication.heads.is_empty() { self.under(CommitAction::Nothing) } else { self }
     }
 
     fn asking(mut self, questions: impl IntoIterator<Item = Question>) -> Self {

@@ -128,7 +128,7 @@ pub enum Request {
 
 /// How much a request needs of the node on this computer.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Demand {
+pub enum NodeRequirement {
     /// Machines take turns, so one that has just connected gets time to say what it runs.
     Turns,
     /// If a node runs, its answers decide.
@@ -140,11 +140,11 @@ pub enum Demand {
 impl Request {
     /// Returns how much it needs of the node.
     #[must_use]
-    pub fn demand(&self) -> Demand {
+    pub fn demand(&self) -> NodeRequirement {
         match self {
-            Self::SetConfig(set) if set.waves.is_some() => Demand::Turns,
+            Self::SetConfig(set) if set.waves.is_some() => NodeRequirement::Turns,
             Self::StartRollout(_) | Self::Reboot(_) | Self::Upgrade(_) | Self::TakeBack { .. } => {
-                Demand::Turns
+                NodeRequirement::Turns
             }
             Self::SetConfig(_)
             | Self::UndoConfig(_)
@@ -168,7 +168,7 @@ impl Request {
             | Self::KeepChange { .. }
             | Self::Close(_)
             | Self::StopDhcp
-            | Self::ResumeDhcp => Demand::Answers,
+            | Self::ResumeDhcp => NodeRequirement::Answers,
             Self::AddVersion(_)
             | Self::Power(_)
             | Self::Admit { .. }
@@ -184,7 +184,7 @@ impl Request {
             | Self::ExpelComputers { .. }
             | Self::EnableSecureBoot(_)
             | Self::DisableSecureBoot
-            | Self::RevokeSigned { .. } => Demand::Warnings,
+            | Self::RevokeSigned { .. } => NodeRequirement::Warnings,
         }
     }
 

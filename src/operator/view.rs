@@ -24,7 +24,7 @@ use crate::rollouts::Choices;
 
 /// How much this computer knows about the machines.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Sight {
+pub enum ClusterView {
     /// This computer's node reaches its peers, or has never had any.
     Current,
     /// This computer's node has had peers, and reaches none.
@@ -39,7 +39,7 @@ pub enum Sight {
 #[derive(Debug, Clone)]
 pub struct Observed {
     /// How far that can be trusted.
-    pub sight: Sight,
+    pub sight: ClusterView,
     /// The node itself, if one runs on this computer.
     pub node: Option<LocalNode>,
     /// The machines that it knows.
@@ -53,7 +53,7 @@ pub struct View<'a> {
     /// The signed heads, and the objects that they name. Plans only read it.
     pub fabric: &'a Fabric,
     /// How much is known about the machines.
-    pub sight: Sight,
+    pub sight: ClusterView,
     /// The node on this computer, with its peers.
     pub node: Option<LocalNode>,
     /// The machines that nodes have seen, and those that only the configuration lists.
@@ -98,8 +98,8 @@ impl<'a> View<'a> {
     ) -> Self {
         let Observed { sight, node, mut machines, rollouts } = observed;
         let unseen = match sight {
-            Sight::Current | Sight::NoMachines => Stage::Unseen,
-            Sight::CutOff | Sight::NoNode => Stage::Unknown,
+            ClusterView::Current | ClusterView::NoMachines => Stage::Unseen,
+            ClusterView::CutOff | ClusterView::NoNode => Stage::Unknown,
         };
         if let Ok(choices) = &choices {
             machines = machines::complete(machines, &choices.configuration, &fabric.heads, unseen);

@@ -12,7 +12,7 @@ const HISTORY: usize = 16;
 /// A machine of the group that has the image.
 #[derive(Debug, Clone)]
 pub struct Participant {
-    /// Its hardware address.
+    /// Its MAC address.
     pub mac: Mac,
     /// The version that it runs, or ran last.
     pub version: String,

@@ -44,7 +44,7 @@ pub struct RolloutStatus {
 /// A machine in a rollout.
 #[derive(Debug, Clone, Default, Serialize, Deserialize)]
 pub struct RolloutMachine {
-    /// Its hardware address.
+    /// Its MAC address.
     pub mac: String,
     /// Its name; empty if unknown.
     pub name: String,

@@ -5,7 +5,7 @@ use std::fmt;
 
 use serde::{Deserialize, Serialize};
 
-/// The hardware address of a machine.
+/// The MAC address of a machine.
 pub type Mac = [u8; 6];
 /// The latest step that a node knows of each machine.
 pub type Reports = BTreeMap<Mac, Report>;

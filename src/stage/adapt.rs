@@ -101,7 +101,7 @@ pub(crate) fn adapt(boot: &mut Boot, _: Duration) -> Result<String, PhaseError> 
 }
 
 /// Generates the machine id if the image leaves it empty.
-/// The id is derived from the hardware address, so that it is the same at every boot.
+/// The id is derived from the MAC address, so that it is the same at every boot.
 fn machine_id(boot: &Boot, root: &RootDir) -> Result<bool, PhaseError> {
     // A missing file, or `uninitialized` in it, asks systemd for its first-boot setup, which makes the id as well.
     if !root.read(MACHINE_ID).is_ok_and(|id| id.trim().is_empty()) {

@@ -76,7 +76,7 @@ pub(crate) fn release(boot: &mut Boot, deadline: Duration) -> Result<String, Pha
         }
         if let Err(error) = sealed::check(boot, deadline) {
             if !boot.view.has_met_node {
-                link::give_up_card(boot)?;
+                link::give_up_nic(boot)?;
             }
             return Err(error);
         }

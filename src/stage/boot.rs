@@ -8,7 +8,7 @@ use std::time::{Duration, Instant};
 
 use model::event::{Event, Record, millis};
 use model::identity::WAITING;
-use model::kernel_line::KernelLine;
+use model::kernel_cmdline::KernelCmdline;
 
 use crate::agent::Agent;
 use crate::agent_view::{AgentView, ROOT, UNPACK};
@@ -20,7 +20,7 @@ use crate::init::Init;
 use crate::modules::{Loading, Modules};
 use crate::mount_point::unmount;
 use crate::mounted::{LOWER, LazyRoot, MountedRoot, RootKind, SYSROOT, UPPER};
-use crate::nic::{CardSearch, Nic, StandIns, nics};
+use crate::nic::{Nic, NicSearch, StandIns, nics};
 use crate::phase::{Host, PhaseError, Report};
 use crate::reap::{Exit, reap};
 use crate::report::Reporter;
@@ -50,9 +50,9 @@ pub(crate) struct Boot {
     phase: &'static str,
     /// The node's name; empty before the phase `address`.
     name: String,
-    /// The parsed kernel line.
-    pub(crate) line: KernelLine,
-    /// The text of the kernel line.
+    /// The parsed kernel command line.
+    pub(crate) line: KernelCmdline,
+    /// The text of the kernel command line.
     pub(crate) raw_line: String,
     /// The console.
     pub(crate) console: Console,
@@ -64,9 +64,9 @@ pub(crate) struct Boot {
     pub(crate) loading: Option<Loading>,
     /// The network interface, from the phase `link` on. If DHCP chooses it, from the phase `address` on.
     pub(crate) nic: Option<Nic>,
-    /// Which cards were tried, if the firmware has named none.
-    pub(crate) card_search: CardSearch,
-    /// The cards that are tried in place of the one that the firmware has named.
+    /// Which NICs were tried, if the firmware has named none.
+    pub(crate) nic_search: NicSearch,
+    /// The NICs that are tried in place of the one that the firmware has named.
     pub(crate) stand_ins: StandIns,
     /// The agent, from the phase `agent` on.
     pub(crate) agent: Agent,
@@ -86,7 +86,7 @@ pub(crate) struct Boot {
     pub(crate) disks: Disks,
     /// Reports to the node that served the boot script.
     reporter: Reporter,
-    /// Opens a shell if the kernel line asks for one.
+    /// Opens a shell if the kernel command line asks for one.
     shell: fn(&mut Self),
 }
 
@@ -97,14 +97,14 @@ impl Boot {
             started: Instant::now(),
             phase: "",
             name: String::new(),
-            line: KernelLine::default(),
+            line: KernelCmdline::default(),
             raw_line: String::new(),
             console: Console::open(),
             events: EventSink::default(),
             modules: None,
             loading: None,
             nic: None,
-            card_search: CardSearch::default(),
+            nic_search: NicSearch::default(),
             stand_ins: StandIns::default(),
             agent: Agent::default(),
             view: AgentView::default(),
@@ -134,7 +134,7 @@ impl Boot {
         self.root.as_ref().ok_or_else(|| missing("mount"))
     }
 
-    /// Whether the kernel line wants the root on a disk.
+    /// Whether the kernel command line wants the root on a disk.
     pub(crate) fn root_on_disk(&self) -> bool {
         self.line.disk.root.is_some()
     }
@@ -157,7 +157,7 @@ impl Boot {
         }
     }
 
-    /// Returns the root mode: `disk` during an installation, else that of the kernel line or of the release.
+    /// Returns the root mode: `disk` during an installation, else that of the kernel command line or of the release.
     pub(crate) fn root_kind(&self) -> RootKind {
         match &self.disks.target {
             Some(target) if target.has_root() => RootKind::Disk,

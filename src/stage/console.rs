@@ -19,7 +19,7 @@ use self::terminal::{Device, Terminal};
 use crate::phase::Report;
 use crate::screen::Screen;
 
-/// The kernel's main console: the last `console=` of the kernel line.
+/// The kernel's main console: the last `console=` of the kernel command line.
 const CONSOLE: &str = "/dev/console";
 const KERNEL_LOG: &str = "/dev/kmsg";
 
@@ -72,7 +72,7 @@ impl Console {
         Self { terminals: vec![main], ..Self::default() }
     }
 
-    /// Opens the terminals that the machine has now. `line` is the kernel line. A new one gets the text so far.
+    /// Opens the terminals that the machine has now. `line` is the kernel command line. A new one gets the text so far.
     pub(crate) fn find_terminals(&mut self, line: &str) {
         self.use_terminals(choice::of_machine(Path::new("/"), line));
     }

@@ -1,10 +1,10 @@
 //! Disks in the first stage: finds a store or a root on them, and installs an image.
 //!
 //! Owns the phase `disk`, which looks at the disks before the network is set up, and in [`install`] the phases that
-//! install an image. [`crate::found_disks`] holds what they pass on, [`model::kernel_line::disk`] the keys of the kernel line.
+//! install an image. [`crate::found_disks`] holds what they pass on, [`model::kernel_cmdline::disk`] the keys of the kernel command line.
 //! [`machine::disk`] writes to disks, in a process of its own.
 //!
-//! | the kernel line says | `disk` | `partition` | `install` |
+//! | the kernel command line says | `disk` | `partition` | `install` |
 //! |---|---|---|---|
 //! | nothing | uses a filesystem labelled `bootfabric` as the store, if there is one | | |
 //! | `root=disk:UUID` | uses that filesystem as the root; nothing waits for the network | | |
@@ -25,7 +25,7 @@ use machine::disk::{self, DiskError, KEY_FILE, STORE_LABEL};
 use machine::identity::copy_key;
 use model::disk_name::DiskName;
 use model::event::Event;
-use model::kernel_line::disk::DiskRoot;
+use model::kernel_cmdline::disk::DiskRoot;
 use model::paths::{LOADER, STATE, STORE};
 use model::program::EARLIER_BUILDS_FILE;
 use nix::mount::{MntFlags, MsFlags, umount2};
@@ -39,7 +39,7 @@ use crate::{init, trust_root};
 
 /// How often the first stage looks for a disk that has not appeared.
 const POLL: Duration = Duration::from_millis(100);
-/// How long the first stage waits for a store that the kernel line names.
+/// How long the first stage waits for a store that the kernel command line names.
 /// A RAID or SAS controller can take that long. If none appears, the machine boots over the network.
 const STORE_TIMEOUT: Duration = Duration::from_secs(30);
 

@@ -5,7 +5,7 @@ use std::fs;
 use linux::efi;
 use linux::mac::Mac;
 use linux::module_index::rules::parameters;
-use model::kernel_line::Parsed;
+use model::kernel_cmdline::Parsed;
 use model::secrets::is_harmless;
 
 use crate::modules::orphan_nics;
@@ -17,7 +17,7 @@ const ID_DIGITS: usize = 12;
 
 /// The rows of the heading, the program, the image and the machine.
 const FIXED_ROWS: usize = 4;
-/// The rows that the cards leave to the kernel line, if it needs them.
+/// The rows that the NICs leave to the kernel command line, if it needs them.
 const LINE_ROWS: usize = 6;
 
 /// What a bug report needs to know.
@@ -27,7 +27,7 @@ pub(crate) struct Essentials {
     image: String,
     machine: String,
     /// The most important first.
-    cards: Vec<String>,
+    nics: Vec<String>,
     line: String,
 }
 
@@ -48,7 +48,7 @@ impl Essentials {
             ),
             image: release.or(id).unwrap_or_else(|| "not known yet".into()),
             machine: format!("{model}, {firmware} {version}"),
-            cards: cards(nics, parsed.mac),
+            nics: nic_rows(nics, parsed.mac),
             line: without_secrets(line),
         }
     }
@@ -58,11 +58,11 @@ impl Essentials {
         let row = |title: &str, text: &str| clipped(&format!("{title:8} {text}"), 1);
         let line = format!("{:8} {}", "line", self.line);
         let room = room.saturating_sub(FIXED_ROWS).max(2);
-        let for_cards = room.saturating_sub(rows(&line).min(LINE_ROWS)).max(room / 2);
-        let mut cards = self.cards.clone();
-        if cards.len() > for_cards {
-            let hidden = cards.split_off(for_cards - 1).len();
-            cards.push(format!("and {hidden} more"));
+        let for_nics = room.saturating_sub(rows(&line).min(LINE_ROWS)).max(room / 2);
+        let mut nics = self.nics.clone();
+        if nics.len() > for_nics {
+            let hidden = nics.split_off(for_nics - 1).len();
+            nics.push(format!("and {hidden} more"));
         }
         let mut lines = vec![
             "---- For a bug report, send a photograph of this screen ----".to_owned(),
@@ -70,32 +70,32 @@ impl Essentials {
             row("image", &self.image),
             row("machine", &self.machine),
         ];
-        lines.extend(cards.iter().map(|card| row("card", card)));
-        lines.push(clipped(&line, room - cards.len()));
+        lines.extend(nics.iter().map(|nic| row("NIC", nic)));
+        lines.push(clipped(&line, room - nics.len()));
         lines.join("\n")
     }
 }
 
-/// Describes the card that the machine boots over, those without an interface, those with a link, and the others.
-fn cards(nics: Vec<Nic>, wanted: Option<Mac>) -> Vec<String> {
-    let mut cards = Vec::new();
+/// Describes the NIC that the machine boots over, those without an interface, those with a link, and the others.
+fn nic_rows(nics: Vec<Nic>, wanted: Option<Mac>) -> Vec<String> {
+    let mut rows = Vec::new();
     for nic in nics {
         let rank = match nic.carrier {
             _ if wanted == Some(nic.mac) => 0,
             true => 2,
             false => 3,
         };
-        cards.push((
+        rows.push((
             rank,
             format!("{}  {}  {}  {}", nic.name, nic.mac, nic::hardware(&nic), nic::link_state(&nic)),
         ));
     }
     for orphan in orphan_nics() {
         let state = orphan.driver.map_or("no driver".into(), |driver| format!("{driver}  no interface"));
-        cards.push((1, format!("{}  {state}", orphan.id)));
+        rows.push((1, format!("{}  {state}", orphan.id)));
     }
-    cards.sort_by_key(|(rank, _)| *rank);
-    if cards.is_empty() { vec!["none".into()] } else { cards.into_iter().map(|(_, text)| text).collect() }
+    rows.sort_by_key(|(rank, _)| *rank);
+    if rows.is_empty() { vec!["none".into()] } else { rows.into_iter().map(|(_, text)| text).collect() }
 }
 
 /// Replaces each value that is not known to be public, and the arguments for init.
@@ -140,13 +140,13 @@ mod tests {
         #[test]
         fn any_failure_fits_on_one_screen_with_all_essentials(
             name in "[a-zé\n\x1b ]{0,100}",
-            cards in 1_usize..40,
+            nics in 1_usize..40,
             line in "[a-z ]{0,2000}",
             error in "[a-z\n ]{0,1500}",
             remedy in "[a-z ]{0,900}",
         ) {
-            let cards = vec![name.clone(); cards];
-            let essentials = Essentials { program: name.clone(), image: name.clone(), machine: name, cards, line };
+            let nics = vec![name.clone(); nics];
+            let essentials = Essentials { program: name.clone(), image: name.clone(), machine: name, nics, line };
             let report = Report::Failed { took: Duration::ZERO, error: &error, remedy: &remedy, retry_in: Duration::ZERO };
             let mut screen = Screen::default();
             let shown = screen.lines(&essentials.text(room_above("link", &report))) + &screen.report("link", &report);
@@ -154,7 +154,7 @@ mod tests {
             let used: usize = shown.lines().map(|line| line.chars().count().div_ceil(80).max(1)).sum();
             prop_assert!(used <= 24, "{shown}");
             prop_assert!(!shown.contains('\x1b'));
-            for title in ["program", "image", "machine", "card", "line", "[fail] link", "       what to do:"] {
+            for title in ["program", "image", "machine", "NIC", "line", "[fail] link", "       what to do:"] {
                 prop_assert!(shown.lines().any(|line| line.starts_with(title)), "{title}: {shown}");
             }
         }

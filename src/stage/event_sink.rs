@@ -19,7 +19,7 @@ use crate::write_queue::Queue;
 pub(crate) struct EventSink {
     device: Option<File>,
     queue: Queue,
-    /// The kernel line names no device, or the device failed: events are discarded.
+    /// The kernel command line names no device, or the device failed: events are discarded.
     closed: bool,
 }
 

@@ -26,9 +26,9 @@ pub(crate) fn firmware(boot: &mut Boot, _: Duration) -> Result<String, PhaseErro
             return Ok(format!("UEFI, without variables: {error:#}"));
         }
     }
-    // A boot script names the card, and a signed image cannot.
+    // A boot script names the NIC, and a signed image cannot.
     if sealed::is_unchecked(boot)
-        && let Some(mac) = Variables::of_this_machine().and_then(|variables| variables.boot_card())
+        && let Some(mac) = Variables::of_this_machine().and_then(|variables| variables.boot_nic())
     {
         sealed::set_line(boot, format!("bootfabric.mac={mac} {}", boot.raw_line))?;
     }

@@ -1,6 +1,6 @@
 //! The phase `hash`: verifies the hash of the whole root.
 //!
-//! Runs if the store was on a disk before this boot, or if the kernel line asks for it. A store in memory holds only
+//! Runs if the store was on a disk before this boot, or if the kernel command line asks for it. A store in memory holds only
 //! chunks that this boot has verified.
 
 use std::fs::File;

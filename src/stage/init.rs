@@ -21,7 +21,7 @@ pub(crate) struct Init {
     pub(crate) is_systemd: bool,
 }
 
-/// Finds the init of the root at `root`: `named` if the kernel line names one, else the first of [`CANDIDATES`].
+/// Finds the init of the root at `root`: `named` if the kernel command line names one, else the first of [`CANDIDATES`].
 pub(crate) fn find(root: &Path, named: Option<&Path>) -> anyhow::Result<Init> {
     let usual = CANDIDATES.map(Path::new);
     let candidates = named.as_ref().map_or(usual.as_slice(), std::slice::from_ref);

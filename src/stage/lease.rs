@@ -1,7 +1,7 @@
 //! Gets an address by DHCP, for a machine that has started a signed image: no boot script has named one.
 //! One that starts from its disk asks briefly.
 //!
-//! If the firmware has not named the card either, it asks on all cards at once.
+//! If the firmware has not named the NIC either, it asks on all NICs at once.
 //! A machine whose firmware has booted over IPv6 asks only over that. Any other tries IPv6 when IPv4 gets no answer.
 
 mod asker;
@@ -22,21 +22,21 @@ pub(crate) use self::granted::Lease;
 use crate::boot::Boot;
 use crate::nic::{Nic, candidates, nics};
 use crate::phase::{Host, PhaseError};
-use crate::trial::PossibleNetwork;
+use crate::reachability::PossibleNetwork;
 
 /// Time without any lease after which the phase fails.
 const TIMEOUT: Duration = Duration::from_secs(19);
 /// The same for a start from the disk: two DISCOVERs, and the last standby of the second.
 const SHORT_TIMEOUT: Duration = Duration::from_millis(2500);
-/// How often PID 1 looks for packets and for cards.
+/// How often PID 1 looks for packets and for NICs.
 const POLL: Duration = Duration::from_millis(20);
-const CARDS_POLL: Duration = Duration::from_millis(500);
-/// Time without an answer over IPv4 after which a card asks over IPv6 too: four DISCOVERs.
+const NICS_POLL: Duration = Duration::from_millis(500);
+/// Time without an answer over IPv4 after which a NIC asks over IPv6 too: four DISCOVERs.
 const IPV6_AFTER: Duration = Duration::from_secs(8);
 /// How many servers of one lease are tried.
 const MAX_SERVERS: usize = 4;
 
-/// A card with a link, on which the machine asks.
+/// A NIC with a link, on which the machine asks.
 struct Asking {
     nic: Nic,
     since: Duration,
@@ -44,7 +44,7 @@ struct Asking {
     lease: Option<(Lease, Merits)>,
 }
 
-/// Asks on each card that the machine may boot over, and returns the best one with its lease.
+/// Asks on each NIC that the machine may boot over, and returns the best one with its lease.
 /// `failed` has a network once for each time that the agent has found no node there.
 pub(crate) fn get(boot: &mut Boot, failed: &[Ipv4Net]) -> Result<(Nic, Lease), PhaseError> {
     let began = boot.now();
@@ -52,41 +52,41 @@ pub(crate) fn get(boot: &mut Boot, failed: &[Ipv4Net]) -> Result<(Nic, Lease), P
     let wish = if is_ipv6 { Wish::Ipv6(None) } else { Wish::Ipv4(None) };
     let mut first_lease = None;
     let mut list_at = Duration::ZERO;
-    let mut cards = Vec::new();
+    let mut nics = Vec::new();
     let mut asking = Vec::<Asking>::new();
-    // The right card may be one that has no link yet.
+    // The right NIC may be one that has no link yet.
     let timeout =
-        |cards: &[Nic]| if cards.iter().all(|nic| nic.carrier) { TIMEOUT } else { TIMEOUT + SLOWEST_LINK };
+        |nics: &[Nic]| if nics.iter().all(|nic| nic.carrier) { TIMEOUT } else { TIMEOUT + SLOWEST_LINK };
     let mut end = began + TIMEOUT;
     while first_lease.is_some() || boot.now() < end {
         if boot.now() >= list_at {
-            list_at = boot.now() + CARDS_POLL;
-            cards = cards_up(boot)?;
-            end = end.max(began + timeout(&cards));
+            list_at = boot.now() + NICS_POLL;
+            nics = nics_up(boot)?;
+            end = end.max(began + timeout(&nics));
         }
-        for nic in cards.iter().filter(|nic| nic.carrier) {
+        for nic in nics.iter().filter(|nic| nic.carrier) {
             if asking.iter().all(|it| it.nic.index != nic.index) {
                 asking.push(Asking::new(nic, boot.now(), wish)?);
             }
         }
-        for card in asking.iter_mut().filter(|card| card.lease.is_none()) {
-            let Some(lease) = card.poll(boot.now()) else { continue };
+        for client in asking.iter_mut().filter(|client| client.lease.is_none()) {
+            let Some(lease) = client.poll(boot.now()) else { continue };
             let merits = Merits {
                 failures: failed.iter().filter(|network| **network == lease.address.trunc()).count(),
-                reaches_node: cards.len() > 1 && reaches_node(boot, &card.nic, &lease),
+                reaches_node: nics.len() > 1 && reaches_node(boot, &client.nic, &lease),
                 is_named: lease.name.is_some(),
             };
-            card.lease = Some((lease, merits));
+            client.lease = Some((lease, merits));
             first_lease.get_or_insert(boot.now());
         }
         let leased = |nic: &Nic| asking.iter().find(|it| it.nic.index == nic.index)?.lease.as_ref();
-        let leases: Vec<_> = cards.iter().map(leased).collect();
+        let leases: Vec<_> = nics.iter().map(leased).collect();
         let merits: Vec<_> = leases.iter().map(|lease| lease.map(|(_, merits)| *merits)).collect();
         let best = first_lease.and_then(|first| choice::choose(&merits, boot.now() - first));
-        if let Some((nic, (lease, _))) = best.and_then(|best| cards.get(best).zip(*leases.get(best)?)) {
+        if let Some((nic, (lease, _))) = best.and_then(|best| nics.get(best).zip(*leases.get(best)?)) {
             return Ok((nic.clone(), lease.clone()));
         }
-        // The card with the lease may have been unplugged.
+        // The NIC with the lease may have been unplugged.
         first_lease = first_lease.filter(|_| leases.iter().any(Option::is_some));
         boot.show_waiting("address", boot.now() - began, "a DHCP server");
         boot.turn(POLL);
@@ -101,7 +101,7 @@ pub(crate) fn get(boot: &mut Boot, failed: &[Ipv4Net]) -> Result<(Nic, Lease), P
         .with_remedy("check that a node runs on this switch, and that its pool has a free address"))
 }
 
-/// Asks on one card for the address of the `wish`, or for any other; `None` if no server answers soon.
+/// Asks on one NIC for the address of the `wish`, or for any other; `None` if no server answers soon.
 pub(crate) fn get_again(boot: &mut Boot, nic: &Nic, wish: Wish) -> Option<Lease> {
     let mut asking = Asker::new(nic, boot.now(), wish).ok()?;
     let end = boot.now() + SHORT_TIMEOUT;
@@ -114,18 +114,18 @@ pub(crate) fn get_again(boot: &mut Boot, nic: &Nic, wish: Wish) -> Option<Lease>
     None
 }
 
-/// Returns the cards that the machine may boot over, and sets them up. Some drivers find their cards late.
-fn cards_up(boot: &mut Boot) -> Result<Vec<Nic>, PhaseError> {
+/// Returns the NICs that the machine may boot over, and sets them up. Some drivers find their NICs late.
+fn nics_up(boot: &mut Boot) -> Result<Vec<Nic>, PhaseError> {
     if boot.line.vlan.is_some() {
         return Ok(vec![boot.nic()?.clone()]);
     }
     boot.modules()?.load_for_devices();
-    let cards: Vec<Nic> = candidates(&nics(), boot.line.mac).cloned().collect();
-    for nic in cards.iter().filter(|nic| !nic.carrier) {
-        // A broken card gets no link, and must not stop the others.
+    let nics: Vec<Nic> = candidates(&nics(), boot.line.mac).cloned().collect();
+    for nic in nics.iter().filter(|nic| !nic.carrier) {
+        // A broken NIC gets no link, and must not stop the others.
         let _ = netlink::set_up(nic.index, true);
     }
-    Ok(cards)
+    Ok(nics)
 }
 
 impl Asking {
@@ -136,7 +136,7 @@ impl Asking {
     /// Reads the answers, and sends what is due. Returns the lease once a server has granted one.
     fn poll(&mut self, now: Duration) -> Option<Lease> {
         if now >= self.since + IPV6_AFTER && !self.askers.iter().any(Asker::is_ipv6) {
-            // The card may be gone, and the phase reports that.
+            // The NIC may be gone, and the phase reports that.
             self.askers.extend(Asker::new(&self.nic, now, Wish::Ipv6(None)).ok());
         }
         self.askers.iter_mut().find_map(|asker| asker.poll(now))
@@ -145,7 +145,8 @@ impl Asking {
 
 /// Whether a server of the lease, or a peer of the signed line, accepts a connection on the swarm's port over `nic`.
 fn reaches_node(boot: &Boot, nic: &Nic, lease: &Lease) -> bool {
-    let trial = PossibleNetwork { address: lease.address, families: lease.families, gateway: lease.gateway };
+    let reachability =
+        PossibleNetwork { address: lease.address, families: lease.families, gateway: lease.gateway };
     let servers = lease.servers.iter().copied().chain(boot.line.first_peers());
-    trial.reaches(nic, servers.take(MAX_SERVERS), boot.line.swarm_port)
+    reachability.reaches(nic, servers.take(MAX_SERVERS), boot.line.swarm_port)
 }

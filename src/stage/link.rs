@@ -15,8 +15,8 @@ use machine::firmware_files;
 use machine::network::ipv6;
 use machine::network::netlink::{self, LinkIndex};
 use model::families::Families;
-use model::kernel_line::Parsed;
-use model::kernel_line::value::default_name;
+use model::kernel_cmdline::Parsed;
+use model::kernel_cmdline::value::default_name;
 use model::paths::STORE;
 use operator::home::address::LastAddress;
 
@@ -56,14 +56,14 @@ pub(crate) fn link(boot: &mut Boot, deadline: Duration) -> Result<String, PhaseE
         for nic in candidates(&present, wanted) {
             if !tried.contains(&nic.index) {
                 tried.push(nic.index);
-                // One card that fails must not stop the others.
+                // One NIC that fails must not stop the others.
                 if let Err(error) = up(nic, true) {
                     refused.push((nic.name.clone(), format!("{error:#}")));
                 }
             }
         }
         let mut linked = candidates(&present, wanted).filter(|nic| nic.carrier);
-        if let Some(nic) = linked.find(|nic| stand_in::may_be_boot_card(boot, nic)) {
+        if let Some(nic) = linked.find(|nic| stand_in::may_be_boot_nic(boot, nic)) {
             warn_of_refusals(boot, &present, refused);
             if sealed::needs_lease(boot) && has_choice(boot) {
                 return Ok(format!("{} and other NICs; DHCP decides", nic.name));
@@ -78,8 +78,8 @@ pub(crate) fn link(boot: &mut Boot, deadline: Duration) -> Result<String, PhaseE
             stand_in::end(boot);
             return Ok(without_link(boot, &nics()));
         }
-        let has_boot_card_failed = wanted.is_some() && !refused.is_empty() && boot.stand_ins.cards.is_empty();
-        if began.elapsed() >= deadline || has_boot_card_failed && !boot.is_local() {
+        let has_boot_nic_failed = wanted.is_some() && !refused.is_empty() && boot.stand_ins.nics.is_empty();
+        if began.elapsed() >= deadline || has_boot_nic_failed && !boot.is_local() {
             return Err(explain(boot, refused));
         }
         boot.show_waiting("link", began.elapsed(), "a link");
@@ -98,25 +98,25 @@ pub(crate) fn use_only(boot: &mut Boot, nic: &Nic) -> anyhow::Result<()> {
     Ok(())
 }
 
-/// Whether DHCP has to choose among several cards. A tagged network is looked for on the first card that has a link.
+/// Whether DHCP has to choose among several NICs. A tagged network is looked for on the first NIC that has a link.
 fn has_choice(boot: &Boot) -> bool {
     boot.line.vlan.is_none() && candidates(&nics(), boot.line.mac).count() > 1
 }
 
-/// Returns the interface of the boot network on `card`: a new VLAN if the kernel line names one, else the card.
-fn tagged(boot: &mut Boot, card: &Nic) -> anyhow::Result<Nic> {
-    let Some(id) = boot.line.vlan else { return Ok(card.clone()) };
+/// Returns the interface of the boot network on `nic`: a new VLAN if the kernel command line names one, else the NIC.
+fn tagged(boot: &mut Boot, nic: &Nic) -> anyhow::Result<Nic> {
+    let Some(id) = boot.line.vlan else { return Ok(nic.clone()) };
     if let Ok(modules) = boot.modules() {
         // The driver may be built into the kernel.
         let _ = modules.load("8021q");
     }
     let name = format!("{BOOT_VLAN}{id}");
     if LinkIndex::of(&name).is_err() {
-        netlink::create(&name, &Kind::Vlan { on: card.name.clone(), id }).with_context(|| {
-            format!("cannot add VLAN {id} to {}; does the image have the module 8021q?", card.name)
+        netlink::create(&name, &Kind::Vlan { on: nic.name.clone(), id }).with_context(|| {
+            format!("cannot add VLAN {id} to {}; does the image have the module 8021q?", nic.name)
         })?;
     }
-    let vlan = Nic { index: LinkIndex::of(&name)?, name, ..card.clone() };
+    let vlan = Nic { index: LinkIndex::of(&name)?, name, ..nic.clone() };
     up(&vlan, true)?;
     Ok(vlan)
 }
@@ -139,13 +139,13 @@ fn up(nic: &Nic, up: bool) -> anyhow::Result<()> {
     netlink::set_up(nic.index, up).with_context(|| format!("cannot set up {}", nic.name))
 }
 
-/// Explains why no card works. `refused` has those that cannot be set up, with the error.
+/// Explains why no NIC works. `refused` has those that cannot be set up, with the error.
 fn explain(boot: &Boot, refused: Vec<(String, String)>) -> PhaseError {
     let wanted = boot.line.mac;
     let present = nics();
     let mut devices: Vec<String> = candidates(&present, wanted).filter_map(nic::device).collect();
     let has_stand_ins =
-        !boot.stand_ins.cards.is_empty() && candidates(&present, wanted).any(|nic| nic.carrier);
+        !boot.stand_ins.nics.is_empty() && candidates(&present, wanted).any(|nic| nic.carrier);
     let present = boot.stand_ins.with_own_addresses(present);
     if wanted.is_none() || candidates(&present, wanted).next().is_none() {
         devices.extend(orphan_nics().into_iter().map(|orphan| orphan.device));
@@ -162,7 +162,7 @@ fn explain(boot: &Boot, refused: Vec<(String, String)>) -> PhaseError {
     PhaseError::message(error).with_remedy(remedy)
 }
 
-/// Prints why some of the `present` cards cannot be set up, on a machine that boots over another one.
+/// Prints why some of the `present` NICs cannot be set up, on a machine that boots over another one.
 fn warn_of_refusals(boot: &mut Boot, present: &[Nic], refused: Vec<(String, String)>) {
     let mut present = present.to_vec();
     present.retain(|nic| refused.iter().any(|(name, _)| *name == nic.name));
@@ -178,11 +178,11 @@ fn missing_firmware(devices: impl IntoIterator<Item = String>) -> Vec<String> {
     firmware_files::missed(&kernel_log::last(LOG_LINES).unwrap_or_default(), &Vec::from_iter(devices))
 }
 
-/// Sets address and default route from the kernel line, and the host name.
+/// Sets address and default route from the kernel command line, and the host name.
 pub(crate) fn address(boot: &mut Boot, _: Duration) -> Result<String, PhaseError> {
     if sealed::needs_lease(boot) {
-        let (nic, lease) = lease::get(boot, &boot.card_search.failed.clone())?;
-        boot.card_search.line = has_choice(boot).then(|| boot.raw_line.clone());
+        let (nic, lease) = lease::get(boot, &boot.nic_search.failed.clone())?;
+        boot.nic_search.line = has_choice(boot).then(|| boot.raw_line.clone());
         if boot.line.vlan.is_none() {
             use_only(boot, &nic)?;
         }
@@ -214,7 +214,7 @@ pub(crate) fn address(boot: &mut Boot, _: Duration) -> Result<String, PhaseError
         }
     }
     let mut note = notes.join("  ");
-    if boot.card_search.line.is_some() {
+    if boot.nic_search.line.is_some() {
         note.push_str(&format!(" on {}", nic.name));
     }
     let name = set_name(boot)?;
@@ -243,10 +243,10 @@ fn size_neighbour_table(boot: &mut Boot) {
     let _ = neighbour_table::raise(neighbour_table::IPV6_DIRECTORY.as_ref(), hosts);
 }
 
-/// Gives up the card that DHCP has chosen among several, because the agent finds no node over it.
+/// Gives up the NIC that DHCP has chosen among several, because the agent finds no node over it.
 /// The phase `address` must run again. Does nothing if there was no choice.
-pub(crate) fn give_up_card(boot: &mut Boot) -> Result<(), PhaseError> {
-    let Some(line) = boot.card_search.line.clone() else {
+pub(crate) fn give_up_nic(boot: &mut Boot) -> Result<(), PhaseError> {
+    let Some(line) = boot.nic_search.line.clone() else {
         return Ok(());
     };
     let Some(address) = boot.line.address else {
@@ -256,7 +256,7 @@ pub(crate) fn give_up_card(boot: &mut Boot) -> Result<(), PhaseError> {
     for own in boot.line.families().on_link(address) {
         netlink::remove_address(boot.nic()?.index, own)?;
     }
-    boot.card_search.failed.push(address.trunc());
+    boot.nic_search.failed.push(address.trunc());
     Ok(sealed::set_line(boot, line)?)
 }
 
@@ -289,7 +289,7 @@ fn own_address(boot: &mut Boot) -> Result<String, PhaseError> {
     Ok(format!("no DHCP server; the agent takes the fixed or the last address  {name}"))
 }
 
-/// Sets the host name from the kernel line.
+/// Sets the host name from the kernel command line.
 pub(crate) fn set_name(boot: &mut Boot) -> Result<String, PhaseError> {
     let mac = boot.nic()?.mac;
     let name = boot.line.name.clone().unwrap_or_else(|| default_name(mac));

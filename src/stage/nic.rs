@@ -11,29 +11,29 @@ use machine::network::netlink::LinkIndex;
 /// ARPHRD_ETHER (linux/if_arp.h).
 const ETHERNET: &str = "1";
 
-/// The search for the right card, on a machine with several whose firmware names none.
+/// The search for the right NIC, on a machine with several whose firmware names none.
 #[derive(Default)]
-pub(crate) struct CardSearch {
-    /// The kernel line without the card and its lease; `None` if there is nothing to search.
+pub(crate) struct NicSearch {
+    /// The kernel command line without the NIC and its lease; `None` if there is nothing to search.
     pub(crate) line: Option<String>,
     /// A network once for each time that the agent has found no node there.
     pub(crate) failed: Vec<Ipv4Net>,
 }
 
-/// The cards that have the firmware's hardware address for a trial, because no card has it by itself.
+/// The NICs that have the firmware's MAC address for a trial, because no NIC has it by itself.
 #[derive(Default)]
 pub(crate) struct StandIns {
-    /// Since when no card has that address.
+    /// Since when no NIC has that address.
     pub(crate) missing_since: Option<Duration>,
-    /// The cards, with their own addresses.
-    pub(crate) cards: Vec<Nic>,
+    /// The NICs, with their own addresses.
+    pub(crate) nics: Vec<Nic>,
 }
 
 impl StandIns {
     /// Returns `nics` with the addresses that they had before the trial.
     pub(crate) fn with_own_addresses(&self, mut nics: Vec<Nic>) -> Vec<Nic> {
         for nic in &mut nics {
-            if let Some(own) = self.cards.iter().find(|own| own.index == nic.index) {
+            if let Some(own) = self.nics.iter().find(|own| own.index == nic.index) {
                 nic.mac = own.mac;
             }
         }
@@ -48,7 +48,7 @@ pub(crate) struct Nic {
     pub(crate) name: String,
     /// Its index: the kernel counts interfaces in the order in which it finds them.
     pub(crate) index: LinkIndex,
-    /// Its hardware address.
+    /// Its MAC address.
     pub(crate) mac: Mac,
     /// Whether it has a link. Always false while the interface is down.
     pub(crate) carrier: bool,
@@ -83,12 +83,12 @@ fn directory(nic: &Nic) -> PathBuf {
     Path::new("/sys/class/net").join(&nic.name)
 }
 
-/// Returns the kernel's name for the card of `nic`: `0000:3b:00.0`.
+/// Returns the kernel's name for the NIC of `nic`: `0000:3b:00.0`.
 pub(crate) fn device(nic: &Nic) -> Option<String> {
     Some(fs::read_link(directory(nic).join("device")).ok()?.file_name()?.to_str()?.to_owned())
 }
 
-/// Returns the driver of `nic`, and the ids of a card on PCI or USB: `igb 8086:1521`.
+/// Returns the driver of `nic`, and the ids of a NIC on PCI or USB: `igb 8086:1521`.
 pub(crate) fn hardware(nic: &Nic) -> String {
     let uevent = fs::read_to_string(directory(nic).join("device/uevent")).unwrap_or_default();
     let value = |key: &str| uevent.lines().find_map(|line| line.strip_prefix(key));
@@ -105,7 +105,7 @@ pub(crate) fn link_state(nic: &Nic) -> &'static str {
     }
 }
 
-/// Returns the interfaces that the machine may boot over: all, or those with the hardware address `wanted`.
+/// Returns the interfaces that the machine may boot over: all, or those with the MAC address `wanted`.
 pub(crate) fn candidates(nics: &[Nic], wanted: Option<Mac>) -> impl Iterator<Item = &Nic> {
     nics.iter().filter(move |nic| wanted.is_none_or(|mac| mac == nic.mac))
 }
@@ -134,7 +134,7 @@ pub(crate) mod tests {
     #[test]
     fn a_stand_in_is_told_from_the_card_that_owns_the_address() {
         let late = nic(3, false);
-        let stand_ins = StandIns { missing_since: None, cards: vec![nic(2, false)] };
+        let stand_ins = StandIns { missing_since: None, nics: vec![nic(2, false)] };
         let present = vec![Nic { mac: late.mac, ..nic(2, true) }, late.clone()];
         assert_eq!(stand_ins.with_own_addresses(present), [nic(2, true), late]);
     }

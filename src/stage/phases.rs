@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use linux::{file_head, module_index};
-use model::kernel_line::{self, Parsed};
+use model::kernel_cmdline::{self, Parsed};
 use model::paths::STATE;
 
 use crate::boot::Boot;
@@ -43,7 +43,7 @@ pub(crate) const PHASES: &[Phase<Boot>] = &[
         deadline: seconds(10),
         retry: LOCAL,
         remedy: "correct the kernel arguments of the image (`bootfabric image set`), or of the boot menu",
-        run: kernel_line,
+        run: kernel_cmdline,
     },
     Phase {
         name: "modules",
@@ -209,12 +209,12 @@ pub(crate) const PHASES: &[Phase<Boot>] = &[
     },
 ];
 
-/// Reads the kernel line and opens the event device.
-fn kernel_line(boot: &mut Boot, _: Duration) -> Result<String, PhaseError> {
-    let bytes = file_head::read("/proc/cmdline", kernel_line::MAX_LINE as u64)?;
+/// Reads the kernel command line and opens the event device.
+fn kernel_cmdline(boot: &mut Boot, _: Duration) -> Result<String, PhaseError> {
+    let bytes = file_head::read("/proc/cmdline", kernel_cmdline::MAX_LINE as u64)?;
     boot.raw_line = String::from_utf8_lossy(&bytes).into_owned();
     if soft_reboot::has_happened() {
-        boot.raw_line = kernel_line::sealed::booted(STATE.as_ref())?;
+        boot.raw_line = kernel_cmdline::sealed::booted(STATE.as_ref())?;
     }
     sealed::restore_line(boot)?;
     let Parsed { line, errors, unknown } = Parsed::read(&boot.raw_line);

@@ -24,7 +24,7 @@ use std::time::Duration;
 use anyhow::{Context, ensure};
 use linux::memory;
 use model::event::Event;
-use model::kernel_line::root::Seed;
+use model::kernel_cmdline::root::Seed;
 use model::paths::{ABOVE_LOWER, STORE};
 use nix::mount::MsFlags;
 

@@ -1,4 +1,4 @@
-//! Completes the kernel line of a signed image, which is the same for all machines.
+//! Completes the kernel command line of a signed image, which is the same for all machines.
 //!
 //! DHCP adds the address. Then a first agent finds out from the signed data what the machine must run, and either its
 //! line replaces ours, or its kernel does.
@@ -11,8 +11,8 @@ use std::time::Duration;
 use anyhow::Context;
 use linux::kexec::{self, Restart};
 use linux::mac::Mac;
-use model::kernel_line::Parsed;
-use model::kernel_line::sealed::{self, NotEnrolled};
+use model::kernel_cmdline::Parsed;
+use model::kernel_cmdline::sealed::{self, NotEnrolled};
 use model::paths::STATE;
 use model::secure_boot::SIGNED_LINE;
 
@@ -31,7 +31,7 @@ pub(crate) fn is_unchecked(boot: &Boot) -> bool {
     sealed::unchecked(&boot.raw_line).is_some()
 }
 
-/// Makes `line` the kernel line of this boot, for PID 1 and for all nodes.
+/// Makes `line` the kernel command line of this boot, for PID 1 and for all nodes.
 pub(crate) fn set_line(boot: &mut Boot, line: String) -> anyhow::Result<()> {
     sealed::complete(Path::new(STATE), &line)?;
     boot.line = Parsed::read(&line).line;
@@ -56,7 +56,7 @@ pub(crate) fn needs_lease(boot: &Boot) -> bool {
     boot.line.address.is_none() && is_unchecked(boot)
 }
 
-/// Adds a card and its lease to the line. They come first, so that the signed arguments take precedence.
+/// Adds a NIC and its lease to the line. They come first, so that the signed arguments take precedence.
 pub(crate) fn add_lease(boot: &mut Boot, mac: Mac, lease: &Lease) -> anyhow::Result<()> {
     set_line(boot, format!("bootfabric.mac={mac} {} {}", lease.words(), boot.raw_line))
 }

@@ -1,4 +1,4 @@
-//! Opens a shell on each terminal if the kernel line asks for it (`bootfabric.shell`, `bootfabric.break`).
+//! Opens a shell on each terminal if the kernel command line asks for it (`bootfabric.shell`, `bootfabric.break`).
 
 use std::fs::File;
 use std::io;

@@ -80,7 +80,7 @@ pub(crate) fn write_units(run: &Path, state: &Path, nic: &Nic) -> io::Result<()>
     }
     let links = state.map(|state| state.links);
     let of_stage =
-        || Links::from([nic.name.clone(), network::card_of(&nic.name).0].map(|name| (name, Link::port())));
+        || Links::from([nic.name.clone(), network::nic_of(&nic.name).0].map(|name| (name, Link::port())));
     managers::write(run, &links.unwrap_or_else(of_stage))
 }
 

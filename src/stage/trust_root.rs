@@ -1,4 +1,4 @@
-//! The fabric's trust root: part of the image, never on the kernel line.
+//! The fabric's trust root: part of the image, never on the kernel command line.
 
 use std::fs;
 

@@ -7,7 +7,7 @@ use std::fs;
 use std::path::{Path, PathBuf};
 
 use anyhow::Context;
-use model::kernel_line::root::Compression;
+use model::kernel_cmdline::root::Compression;
 
 /// Files that make and remove devices.
 const CONTROL: &str = "/sys/class/zram-control";

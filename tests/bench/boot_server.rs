@@ -11,7 +11,7 @@ pub(crate) const ADDRESS: &str = "10.77.0.1";
 /// The name of the script among the files.
 pub(crate) const SCRIPT: &str = "boot.ipxe";
 /// Longest time until a program is ready.
-const PATIENCE: Duration = Duration::from_secs(60);
+const TIMEOUT: Duration = Duration::from_secs(60);
 
 /// Serves the directory `files` from `server`. `dhcp` has further options of dnsmasq; `scratch` is for their state.
 pub(crate) fn start(server: &Host, files: &Path, dhcp: &[String], scratch: &Path) {
@@ -32,7 +32,7 @@ fn start_nginx(server: &Host, files: &Path, scratch: &Path) {
     let path = scratch.join("nginx.conf");
     std::fs::write(&path, config).unwrap();
     let nginx = server.spawn("nginx", server.command("nginx").arg("-c").arg(path)).unwrap();
-    wait_until("nginx", PATIENCE, || server.run_in(|| TcpStream::connect((ADDRESS, 80))).ok()?.ok())
+    wait_until("nginx", TIMEOUT, || server.run_in(|| TcpStream::connect((ADDRESS, 80))).ok()?.ok())
         .unwrap_or_else(|error| panic!("{error}: {}", nginx.describe()));
 }
 
@@ -48,5 +48,5 @@ fn start_dnsmasq(server: &Host, options: &[String], scratch: &Path) {
     command.arg(format!("--dhcp-boot=http://{ADDRESS}/{SCRIPT}"));
     command.arg(format!("--dhcp-leasefile={}", scratch.join("leases").display()));
     let dnsmasq = server.spawn("dnsmasq", &mut command).unwrap();
-    dnsmasq.wait_for_log("DHCP, IP range", PATIENCE).unwrap();
+    dnsmasq.wait_for_log("DHCP, IP range", TIMEOUT).unwrap();
 }

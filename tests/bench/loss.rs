@@ -11,13 +11,13 @@ const FRAME: u32 = 1514;
 /// Makes each host lose `percent` of the frames that arrive, independently of the others. Resets the counts.
 pub(crate) fn begin(hosts: &[Host], percent: u32) {
     for host in hosts {
-        let card = host.interface();
+        let nic = host.interface();
         // Otherwise TCP passes dozens of segments as one packet, which would be lost together, and less often.
-        host.namespace().ip(&["link", "set", "dev", card, "gso_max_segs", "1"]).unwrap();
+        host.namespace().ip(&["link", "set", "dev", nic, "gso_max_segs", "1"]).unwrap();
         let rules = format!(
             "add table netdev loss; delete table netdev loss; add table netdev loss; \
              add counter netdev loss arrived; add counter netdev loss joined; add counter netdev loss lost; \
-             add chain netdev loss in {{ type filter hook ingress device \"{card}\" priority 0; }}; \
+             add chain netdev loss in {{ type filter hook ingress device \"{nic}\" priority 0; }}; \
              add rule netdev loss in counter name arrived; \
              add rule netdev loss in meta length > {FRAME} counter name joined; \
              add rule netdev loss in numgen random mod 100 < {percent} counter name lost drop"

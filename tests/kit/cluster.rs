@@ -329,7 +329,7 @@ impl HostNode {
 
     /// Describes a machine that boots this node's image without firmware or DHCP: QEMU loads the kernel.
     /// This is faster, for tests that cover neither. The machine gets the address 10.77.0.`last`, with `last` from 2 to
-    /// 15, which is not in the pool, and `more` on its kernel line. It brings a voucher along, as after a kexec.
+    /// 15, which is not in the pool, and `more` on its kernel command line. It brings a voucher along, as after a kexec.
     ///
     /// # Errors
     /// If the node's directory does not hold the image.
@@ -337,7 +337,7 @@ impl HostNode {
         self.direct_at(name, last, &format!("10.77.0.{last}/22"), more)
     }
 
-    /// As [`HostNode::direct`], with any address. `last` ends its hardware address.
+    /// As [`HostNode::direct`], with any address. `last` ends its MAC address.
     ///
     /// # Errors
     /// If the node's directory does not hold the image.

@@ -1,4 +1,4 @@
-//! What a machine's loader and first stage make of the kernel line, for tests that start an agent without a kernel.
+//! What a machine's loader and first stage make of the kernel command line, for tests that start an agent without a kernel.
 
 use std::io::Cursor;
 use std::net::Ipv4Addr;
@@ -11,15 +11,15 @@ use fabric::store::{Store, StoreOptions};
 use fabric::swarm::NodeKey;
 use fabric::trust::KeyDir;
 use model::identity::voucher;
-use model::kernel_line::Parsed;
+use model::kernel_cmdline::Parsed;
 use model::node_options::NodeConfig;
 use netlab::{Host, Mac, Process};
 
 use crate::operator::{Operator, get};
 use crate::{TIMEOUT, eventually};
 
-/// Returns the kernel line in the boot script that `node` gives the machine `host`.
-pub fn kernel_line(host: &Host, node: Ipv4Addr) -> anyhow::Result<String> {
+/// Returns the kernel command line in the boot script that `node` gives the machine `host`.
+pub fn kernel_cmdline(host: &Host, node: Ipv4Addr) -> anyhow::Result<String> {
     let mac = host.mac().to_string();
     let line = eventually("a boot script with a kernel", TIMEOUT, || {
         let (_, script) = get(host, node, &format!("/boot.ipxe?mac={mac}&uuid=")).ok()?;

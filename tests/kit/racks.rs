@@ -209,7 +209,7 @@ impl Site {
         Ok(())
     }
 
-    /// Cables the machine `m{number}`, whose hardware address is `02:00:00:00:01:{number}`.
+    /// Cables the machine `m{number}`, whose MAC address is `02:00:00:00:01:{number}`.
     pub fn cable(&self, number: u8, rack: usize) -> anyhow::Result<Host> {
         let host = self.lab.host(&format!("m{number}"), &self.racks.switches[rack])?;
         host.namespace().ip(&["link", "set", host.interface(), "address", &mac(&host)])?;
@@ -228,7 +228,7 @@ impl Site {
         let output = client.arg(self.operator.path("on-lease")).output()?;
         ensure!(output.status.success(), "{} got no lease: {output:?}", host.name());
         let server: Ipv4Addr = String::from_utf8(output.stdout)?.trim().parse()?;
-        let line = model::kernel_line::Parsed::read(&kernel_command(host, server, &mac(host))?).line;
+        let line = model::kernel_cmdline::Parsed::read(&kernel_command(host, server, &mac(host))?).line;
         let config = NodeConfig {
             mac: mac(host),
             address: line.address,

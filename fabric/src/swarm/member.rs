@@ -44,7 +44,7 @@ pub struct MemberInfo {
     pub boots: bool,
     /// The port of the node's swarm. If the port is 0 the swarm fills in the port where it listens.
     pub swarm_port: u16,
-    /// The hardware address of the node's interface on the fabric's network.
+    /// The MAC address of the node's interface on the fabric's network.
     pub mac: Option<[u8; 6]>,
     /// The version of the node's program, at most [`MAX_VERSION`] bytes.
     pub version: String,

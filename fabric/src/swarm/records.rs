@@ -68,7 +68,7 @@ pub enum Succession {
     /// Those with a higher counter, or with the same counter and a higher author. For records of which readers use
     /// only the latest.
     Counter(u64),
-    /// Those that a live node wrote on the machine with this hardware address. For records about their author.
+    /// Those that a live node wrote on the machine with this MAC address. For records about their author.
     Machine([u8; 6]),
 }
 

@@ -17,7 +17,7 @@ use tokio::sync::mpsc;
 use crate::exchange_support::conformance::{self, Transport};
 use crate::exchange_support::server::{Behaviour, Server};
 use crate::exchange_support::stream::Reader;
-use crate::exchange_support::{PATIENCE, Wire, deserted, key, noise};
+use crate::exchange_support::{TIMEOUT, Wire, deserted, key, noise};
 use crate::swarm_support::{Node, nodes_around_one, two_peers};
 
 fn over_the_swarm(asker: &Node, holder: &Node, behaviour: Behaviour) -> Arc<dyn ChunkSource> {
@@ -143,7 +143,7 @@ async fn http_is_used_again_when_it_works() {
     let address = server.address();
     drop(server);
     let (source, mut events) = peer.source(address);
-    tokio::time::timeout(PATIENCE, async {
+    tokio::time::timeout(TIMEOUT, async {
         peer.fetch(&source).await.unwrap();
         assert_eq!(route(events.recv().await), Route::Swarm);
         let listener = tokio::net::TcpListener::bind(address).await.unwrap();

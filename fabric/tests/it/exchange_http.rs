@@ -13,7 +13,7 @@ use tokio::io::AsyncReadExt;
 
 use crate::exchange_support::conformance::{self, Transport};
 use crate::exchange_support::server::{Behaviour, Server};
-use crate::exchange_support::{PATIENCE, deserted, noise};
+use crate::exchange_support::{TIMEOUT, deserted, noise};
 
 struct Http;
 
@@ -53,11 +53,11 @@ async fn all_requests_that_wait_for_a_connection_fail_together() {
     let timeouts = HttpTimeouts { connect: Duration::from_secs(1), ..HttpTimeouts::default() };
     let source = HttpSource::with_timeouts(address, None, timeouts);
     let blob = BlobId(Hash::of(b"any"));
-    let requests = (0..2 * PATIENCE.as_secs()).map(|at| {
+    let requests = (0..2 * TIMEOUT.as_secs()).map(|at| {
         let source = &source;
         async move { source.fetch(&blob, at..at + 1, &mut Vec::new()).await }
     });
-    let failed = tokio::time::timeout(PATIENCE, futures::future::join_all(requests)).await.unwrap();
+    let failed = tokio::time::timeout(TIMEOUT, futures::future::join_all(requests)).await.unwrap();
     assert!(failed.iter().all(|result| matches!(result, Err(SourceError::Unreachable(_)))), "{failed:?}");
 }
 
@@ -70,7 +70,7 @@ async fn cancelled_requests_do_not_block_the_connection() {
     let blob = store.add_bytes(&noise(1, 500_000)).unwrap().blob;
     let silent = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();
     let address = silent.local_addr().unwrap();
-    let timeouts = HttpTimeouts { stall: 10 * PATIENCE, ..HttpTimeouts::default() };
+    let timeouts = HttpTimeouts { stall: 10 * TIMEOUT, ..HttpTimeouts::default() };
     let source = HttpSource::with_timeouts(address, None, timeouts);
     let mut sinks = vec![Vec::new(); 8];
     let requests = sinks.iter_mut().map(|sink| source.fetch(&blob, 0..1000, sink));
@@ -88,7 +88,7 @@ async fn cancelled_requests_do_not_block_the_connection() {
     let server = Server::on(silent, store, Behaviour::Honest);
     let mut sink = Vec::new();
     let answer = source.fetch(&blob, 0..1000, &mut sink);
-    tokio::time::timeout(PATIENCE, answer).await.expect("blocked by the stalled connection").unwrap();
+    tokio::time::timeout(TIMEOUT, answer).await.expect("blocked by the stalled connection").unwrap();
     assert_eq!(server.connections.load(Ordering::Relaxed), 1, "the first connection was accepted before");
 }
 

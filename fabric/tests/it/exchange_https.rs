@@ -14,14 +14,14 @@ use fabric::tls::{TlsClient, TlsServer};
 
 use crate::exchange_support::conformance::{self, Transport};
 use crate::exchange_support::server::{Behaviour, Server};
-use crate::exchange_support::{PATIENCE, noise};
+use crate::exchange_support::{TIMEOUT, noise};
 
 const TOKEN: &str = "0123456789abcdef";
 
 struct Https(NodeKey);
 
 fn source(address: SocketAddr, key: NodePublicKey, token: &str) -> HttpSource {
-    patient_source(address, key, token, PATIENCE)
+    patient_source(address, key, token, TIMEOUT)
 }
 
 fn patient_source(address: SocketAddr, key: NodePublicKey, token: &str, stall: Duration) -> HttpSource {

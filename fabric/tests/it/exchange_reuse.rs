@@ -7,7 +7,7 @@ use fabric::content::{BlobIndex, ChunkEntry, Difference, index_bytes};
 use fabric::exchange::{Fetch, FetchError, Priority};
 use fabric::id::{BlobId, Hash};
 
-use crate::exchange_support::{PATIENCE, Switch, arrives, connect, noise};
+use crate::exchange_support::{Switch, TIMEOUT, arrives, connect, noise};
 
 const MIB: usize = 1024 * 1024;
 
@@ -133,9 +133,9 @@ async fn copying_can_be_stopped_and_resumed() {
     let fetch = node.fetch(&seeder, &blob, Priority::Root).await;
     let mut progress = fetch.progress();
     let begun = progress.wait_for(|progress| progress.reused > 0);
-    tokio::time::timeout(PATIENCE, begun).await.unwrap().unwrap();
+    tokio::time::timeout(TIMEOUT, begun).await.unwrap().unwrap();
     node.handle.forget(blob).await;
-    let stopped = tokio::time::timeout(PATIENCE, fetch.wait()).await.unwrap();
+    let stopped = tokio::time::timeout(TIMEOUT, fetch.wait()).await.unwrap();
     assert_matches!(stopped, Err(FetchError::Stopped));
 
     connect(&[&seeder, &node]).await;

@@ -6,7 +6,7 @@ use std::time::Duration;
 use fabric::exchange::{Priority, ShareReport};
 use fabric::id::BlobId;
 
-use crate::exchange_support::{Node, PATIENCE, Switch, arrives, connect, noise};
+use crate::exchange_support::{Node, Switch, TIMEOUT, arrives, connect, noise};
 
 const COPIES: u8 = 2;
 /// Time between two reviews: longer than messages take.
@@ -51,7 +51,7 @@ async fn four_nodes_keep_two_copies_and_serve_the_whole_blob_to_a_fifth() {
             tokio::time::sleep(REVIEW).await;
         }
     };
-    let reports = tokio::time::timeout(PATIENCE, down).await.unwrap_or_else(|_| panic!("{:?}", held()));
+    let reports = tokio::time::timeout(TIMEOUT, down).await.unwrap_or_else(|_| panic!("{:?}", held()));
     assert!(reports.iter().all(|report| report.sharers == 4 && report.lacking == 0), "{reports:?}");
     let haves = sharers.map(|node| node.store.blob(&blob).unwrap().have());
     for chunk in 0..haves[0].len() {

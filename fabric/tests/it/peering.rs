@@ -5,7 +5,7 @@ use std::sync::Arc;
 
 use crate::exchange_support::server::Behaviour;
 use crate::exchange_support::stream::Reader;
-use crate::exchange_support::{PATIENCE, arrives, noise};
+use crate::exchange_support::{TIMEOUT, arrives, noise};
 use fabric::content::{BlobIndex, BlobRef, ChunkEntry, IndexObject};
 use fabric::exchange::{ExchangeEvent, ExchangeHandle, Priority};
 use fabric::heads::Heads;
@@ -76,7 +76,7 @@ impl Node {
 
     async fn until(&mut self, mut wanted: impl FnMut(&PeeringEvent) -> bool) {
         let search = async { while !wanted(&self.events.recv().await.expect("a running node")) {} };
-        tokio::time::timeout(PATIENCE, search).await.expect("the event did not come");
+        tokio::time::timeout(TIMEOUT, search).await.expect("the event did not come");
     }
 }
 

@@ -3,10 +3,10 @@
 use std::ffi::OsString;
 use std::path::{Path, PathBuf};
 
-use super::{Accel, Card, DiskBus, Firmware, Hardware, MachineSpec, UefiBoot, cable};
+use super::{Accel, DiskBus, Firmware, Hardware, MachineSpec, Nic, UefiBoot, cable};
 use crate::Mac;
 
-/// Returns QEMU's name for the cable of the card `number`.
+/// Returns QEMU's name for the cable of the NIC `number`.
 pub(super) fn netdev(number: u8) -> String {
     format!("n{number}")
 }
@@ -37,7 +37,7 @@ pub(super) struct Files {
     pub(super) tpm: Option<PathBuf>,
 }
 
-/// Returns the name of the tap for a network card.
+/// Returns the name of the tap for a NIC.
 pub(super) fn tap(number: u8) -> String {
     format!("tap{number}")
 }
@@ -93,15 +93,15 @@ pub(super) fn arguments(
     let disks = spec.disks.len() + hardware.disks.len();
     let ordered = (disks > 0 || hardware.is_arm64) && !matches!(spec.firmware, Firmware::Kernel(_));
     let place = |number: usize| if ordered { format!(",bootindex={number}") } else { String::new() };
-    let rom = rom(&spec.firmware, hardware.card);
-    args.add("-device", &format!("{}{rom}{}", card(hardware.card, files, &netdev(0), mac), place(disks)));
-    for number in 1..spec.cards {
+    let rom = rom(&spec.firmware, hardware.nic);
+    args.add("-device", &format!("{}{rom}{}", nic(hardware.nic, files, &netdev(0), mac), place(disks)));
+    for number in 1..spec.nics {
         let id = netdev(number);
         let place = 0x10 + number;
         let Mac([a, b, c, d, e, f]) = mac;
         let mac = Mac([a, b, c, d ^ number, e, f]);
         network(&mut args, files, number, &id);
-        args.add("-device", &format!("{},addr={place:#x},romfile=", card(hardware.card, files, &id, mac)));
+        args.add("-device", &format!("{},addr={place:#x},romfile=", nic(hardware.nic, files, &id, mac)));
     }
     for (number, path) in spec.disks.iter().enumerate() {
         disk(&mut args, number, path, &place(number));
@@ -123,19 +123,19 @@ pub(super) fn arguments(
     args.0
 }
 
-/// Describes a network card.
-fn card(model: Card, files: &Files, id: &str, mac: Mac) -> String {
-    // With vhost-user, QEMU 7.2 crashes when Linux masks an interrupt of a card that has several.
+/// Describes a NIC.
+fn nic(model: Nic, files: &Files, id: &str, mac: Mac) -> String {
+    // With vhost-user, QEMU 7.2 crashes when Linux masks an interrupt of a NIC that has several.
     let interrupts = if files.wires.is_some() { ",vectors=0" } else { "" };
     let device = match model {
-        Card::Virtio => "virtio-net-pci",
-        Card::E1000e => "e1000e",
-        Card::Vmxnet3 => "vmxnet3",
+        Nic::Virtio => "virtio-net-pci",
+        Nic::E1000e => "e1000e",
+        Nic::Vmxnet3 => "vmxnet3",
     };
     format!("{device},netdev={id},mac={mac}{interrupts}")
 }
 
-/// Adds the backend of card `number`: a tap or a vhost-user socket.
+/// Adds the backend of NIC `number`: a tap or a vhost-user socket.
 fn network(args: &mut Arguments, files: &Files, number: u8, id: &str) {
     match &files.wires {
         None => {
@@ -157,7 +157,7 @@ fn accelerator(accel: Accel) -> String {
 }
 
 /// Describes the processors. QEMU 7.2 emulates no memory barriers if `maxcpus` is 1. Virtio devices
-/// run on other threads and need them: a lost notification can stop a disk or a network card for good.
+/// run on other threads and need them: a lost notification can stop a disk or a NIC for good.
 fn processors(count: u8, accel: Accel) -> String {
     match accel {
         Accel::Kvm => count.to_string(),
@@ -224,10 +224,10 @@ fn drive(args: &mut Arguments, number: usize, path: &Path) {
     args.add("-drive", &format!("if=none,id=disk{number},format=raw,cache=unsafe,file={}", escaped(path)));
 }
 
-/// Disables the card's option ROM (iPXE) unless the firmware needs it. OVMF has a driver of its own only for virtio.
-fn rom(firmware: &Firmware, card: Card) -> &'static str {
-    match (firmware, card) {
-        (Firmware::Uefi(_), Card::Virtio) | (Firmware::Kernel(_), _) => ",romfile=",
+/// Disables the NIC's option ROM (iPXE) unless the firmware needs it. OVMF has a driver of its own only for virtio.
+fn rom(firmware: &Firmware, nic: Nic) -> &'static str {
+    match (firmware, nic) {
+        (Firmware::Uefi(_), Nic::Virtio) | (Firmware::Kernel(_), _) => ",romfile=",
         (Firmware::Bios | Firmware::Uefi(_), _) => "",
     }
 }
@@ -343,9 +343,9 @@ mod tests {
 
     #[test]
     fn further_cards_have_fixed_places_and_no_rom() {
-        let line = line(&MachineSpec::new("a", Firmware::Bios).cards(2));
-        let card = "ifname=tap1,script=no,downscript=no -device virtio-net-pci,netdev=n1,mac=02:4e:4c:01:00:07,addr=0x11,romfile=";
-        assert!(line.contains(card), "{line}");
+        let line = line(&MachineSpec::new("a", Firmware::Bios).nics(2));
+        let nic = "ifname=tap1,script=no,downscript=no -device virtio-net-pci,netdev=n1,mac=02:4e:4c:01:00:07,addr=0x11,romfile=";
+        assert!(line.contains(nic), "{line}");
     }
 
     #[test]
@@ -409,10 +409,9 @@ mod tests {
     #[test]
     fn real_cards_keep_their_rom_and_disks_have_fixed_places() {
         let disks = [(DiskBus::Sata, "a"), (DiskBus::Nvme, "b,1"), (DiskBus::Sata, "c")];
-        let hardware =
-            disks.iter().fold(Hardware::default().card(Card::E1000e), |hardware, (bus, serial)| {
-                hardware.disk(*bus, Path::new("/d"), serial)
-            });
+        let hardware = disks.iter().fold(Hardware::default().nic(Nic::E1000e), |hardware, (bus, serial)| {
+            hardware.disk(*bus, Path::new("/d"), serial)
+        });
         let line = line_with(&MachineSpec::new("a", Firmware::uefi()).disk(Path::new("/first")), &hardware);
         for device in [
             "e1000e,netdev=n0,mac=02:4e:4c:00:00:07,bootindex=4 ",

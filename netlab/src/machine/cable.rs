@@ -1,5 +1,5 @@
-//! A network card for systems where this process may not create taps. QEMU shares the memory of the machine
-//! ([`vhost`](super::vhost)), and threads of this process copy frames between the queues of its card and its bridge.
+//! A NIC for systems where this process may not create taps. QEMU shares the memory of the machine
+//! ([`vhost`](super::vhost)), and threads of this process copy frames between the queues of its NIC and its bridge.
 //!
 //! ```text
 //! bridge ── tap0 ═ veth ═ wire0 ── packet socket ── threads ── queues in the machine's memory
@@ -57,7 +57,7 @@ const TX_OFFLOADS: u64 = 1 << VIRTIO_NET_F_CSUM
 const MERGE_BUFFERS: u64 = 1 << VIRTIO_NET_F_MRG_RXBUF;
 const EVENT_IDX: u64 = 1 << VIRTIO_RING_F_EVENT_IDX;
 const MODERN: u64 = 1 << VIRTIO_F_VERSION_1;
-/// `VHOST_USER_F_PROTOCOL_FEATURES`: QEMU starts no network card without it.
+/// `VHOST_USER_F_PROTOCOL_FEATURES`: QEMU starts no NIC without it.
 const PROTOCOL: u64 = 1 << 30;
 const FEATURES: u64 = RX_OFFLOADS
     | TX_OFFLOADS
@@ -67,17 +67,17 @@ const FEATURES: u64 = RX_OFFLOADS
     | MODERN
     | PROTOCOL;
 
-/// Whether machines need such cards here.
+/// Whether machines need such NICs here.
 pub(super) fn is_needed() -> bool {
     File::options().read(true).write(true).open(TUN).is_err()
 }
 
-/// Returns the socket to which QEMU connects card `number`.
+/// Returns the socket to which QEMU connects NIC `number`.
 pub(super) fn socket(stem: &Path, number: u8) -> PathBuf {
     stem.with_extension(format!("card{number}"))
 }
 
-/// The cable of one network card. Its threads stop when QEMU exits or this is dropped.
+/// The cable of one NIC. Its threads stop when QEMU exits or this is dropped.
 pub(super) struct Cable {
     listener: UnixListener,
     /// The connection to QEMU, once there is one.
@@ -86,7 +86,7 @@ pub(super) struct Cable {
 }
 
 impl Cable {
-    /// Creates the cable of card `number`; its end at the bridge gets the name that the tap would have.
+    /// Creates the cable of NIC `number`; its end at the bridge gets the name that the tap would have.
     pub(super) fn create(namespace: &Namespace, stem: &Path, number: u8) -> crate::Result<Cable> {
         let near = tap(number);
         let far = format!("wire{number}");
@@ -103,7 +103,7 @@ impl Cable {
         let serve = move || {
             let accepted = waits.accept().map(|(accepted, _)| connection.get_or_init(|| accepted));
             let served = accepted.and_then(|qemu| {
-                let served = Card::new(bridge, frames).serve(qemu);
+                let served = Nic::new(bridge, frames).serve(qemu);
                 // QEMU would wait for answers for ever.
                 let _ = qemu.shutdown(Shutdown::Both);
                 served
@@ -132,8 +132,8 @@ impl Drop for Cable {
     }
 }
 
-/// The state of a card, as QEMU has configured it.
-struct Card {
+/// The state of a NIC, as QEMU has configured it.
+struct Nic {
     shared: Arc<Shared>,
     /// The bridge's end of the cable.
     bridge: Interface,
@@ -142,7 +142,7 @@ struct Card {
     workers: [Option<Worker>; QUEUES],
 }
 
-/// What the threads of a card share.
+/// What the threads of a NIC share.
 struct Shared {
     frames: PacketSocket,
     memory: Mutex<Arc<GuestMemoryMmap>>,
@@ -184,8 +184,8 @@ impl Drop for Worker {
     }
 }
 
-impl Card {
-    fn new(bridge: Interface, frames: PacketSocket) -> Card {
+impl Nic {
+    fn new(bridge: Interface, frames: PacketSocket) -> Nic {
         // The size is a power of two, as it must be.
         let ring = || Mutex::new(Ring { queue: Queue::new(QUEUE_SIZE).unwrap_or_default(), call: None });
         let shared = Shared {
@@ -194,7 +194,7 @@ impl Card {
             rings: [ring(), ring()],
             features: AtomicU64::default(),
         };
-        Card { shared: Arc::new(shared), bridge, regions: Vec::new(), workers: [None, None] }
+        Nic { shared: Arc::new(shared), bridge, regions: Vec::new(), workers: [None, None] }
     }
 
     /// Answers QEMU until it ends.

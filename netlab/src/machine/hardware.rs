@@ -1,11 +1,11 @@
-//! Emulations of real network cards and disk controllers, for machines that need more than virtio.
+//! Emulations of real NICs and disk controllers, for machines that need more than virtio.
 
 use std::path::{Path, PathBuf};
 
-/// The model of a machine's network cards.
+/// The model of a machine's NICs.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 #[non_exhaustive]
-pub enum Card {
+pub enum Nic {
     /// virtio, the fastest.
     #[default]
     Virtio,
@@ -36,11 +36,11 @@ pub(super) struct Disk {
     pub(super) serial: String,
 }
 
-/// The processor, network cards, TPM and further disks of a machine, for [`Lab::machine_with`](crate::Lab::machine_with).
+/// The processor, NICs, TPM and further disks of a machine, for [`Lab::machine_with`](crate::Lab::machine_with).
 #[derive(Clone, Debug, Default)]
 pub struct Hardware {
     pub(super) is_arm64: bool,
-    pub(super) card: Card,
+    pub(super) nic: Nic,
     pub(super) disks: Vec<Disk>,
     pub(super) display: bool,
     pub(super) has_two_nodes: bool,
@@ -51,7 +51,7 @@ pub struct Hardware {
 }
 
 impl Hardware {
-    /// Most disks. Their PCI addresses end below those of further network cards.
+    /// Most disks. Their PCI addresses end below those of further NICs.
     pub const MAX_DISKS: usize = 8;
     /// Most SATA disks: the ports of the controller.
     pub const MAX_SATA_DISKS: usize = 6;
@@ -71,10 +71,10 @@ impl Hardware {
         Hardware { has_two_nodes: true, ..self }
     }
 
-    /// Sets the model of all network cards.
+    /// Sets the model of all NICs.
     #[must_use]
-    pub fn card(self, card: Card) -> Hardware {
-        Hardware { card, ..self }
+    pub fn nic(self, nic: Nic) -> Hardware {
+        Hardware { nic, ..self }
     }
 
     /// Adds a disk, a raw image file. Firmware tries it after the disks of the spec, and before the network.
@@ -112,16 +112,16 @@ impl Hardware {
         Hardware { retries_boot: true, ..self }
     }
 
-    /// Lets UEFI firmware start the `program` with these load options, from a boot entry that names no network card.
+    /// Lets UEFI firmware start the `program` with these load options, from a boot entry that names no NIC.
     #[must_use]
     pub fn boot_program(self, program: &Path, options: &str) -> Hardware {
         Hardware { program: Some((program.into(), options.into())), ..self }
     }
 
-    /// Checks that a machine can have this hardware. `has_taps` tells whether taps connect its cards.
+    /// Checks that a machine can have this hardware. `has_taps` tells whether taps connect its NICs.
     pub(super) fn check(&self, has_taps: bool) -> Result<(), String> {
         let sata = self.disks.iter().filter(|disk| disk.bus == DiskBus::Sata).count();
-        if self.card != Card::Virtio && !has_taps {
+        if self.nic != Nic::Virtio && !has_taps {
             return Err("only virtio NICs work without access to /dev/net/tun".into());
         }
         if self.is_arm64 && self.lacks_serial_console {
@@ -156,7 +156,7 @@ mod tests {
         assert!(disks(DiskBus::Nvme, 9, "s").check(true).is_err());
         assert!(disks(DiskBus::Sata, 7, "s").check(true).is_err());
         assert!(disks(DiskBus::Sata, 1, "").check(true).is_err());
-        let intel = Hardware::default().card(Card::E1000e);
+        let intel = Hardware::default().nic(Nic::E1000e);
         assert!(intel.check(true).is_ok() && intel.check(false).unwrap_err().contains("/dev/net/tun"));
     }
 }

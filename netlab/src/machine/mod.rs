@@ -29,7 +29,7 @@ use serde_json::json;
 pub use accel::Accel;
 pub(crate) use accel::QEMU;
 use cable::Cable;
-pub use hardware::{Card, DiskBus, Hardware};
+pub use hardware::{DiskBus, Hardware, Nic};
 use parking_lot::Mutex;
 pub use spec::{DirectKernel, Firmware, MachineSpec, Uefi, UefiBoot};
 use tpm::Tpm;
@@ -55,7 +55,7 @@ pub struct Machine(Arc<Inner>);
 struct Inner {
     name: String,
     mac: Mac,
-    cards: u8,
+    nics: u8,
     shared: Arc<Shared>,
     namespace: Namespace,
     port: Port,
@@ -97,7 +97,7 @@ impl Machine {
         add_bridge(&namespace, BRIDGE)?;
         let wires = (!has_taps).then(|| shared.run_directory().join(&stem));
         let mut cables = Vec::new();
-        for number in 0..spec.cards {
+        for number in 0..spec.nics {
             let tap = arguments::tap(number);
             match &wires {
                 Some(wires) => cables.push(Cable::create(&namespace, wires, number)?),
@@ -161,7 +161,7 @@ impl Machine {
         let inner = Inner {
             name,
             mac,
-            cards: spec.cards,
+            nics: spec.nics,
             shared: Arc::clone(shared),
             namespace,
             port,
@@ -187,7 +187,7 @@ impl Machine {
         &self.0.name
     }
 
-    /// Returns the Ethernet address of its network card.
+    /// Returns the Ethernet address of its NIC.
     #[must_use]
     pub fn mac(&self) -> Mac {
         self.0.mac
@@ -270,11 +270,11 @@ impl Machine {
         Ok(())
     }
 
-    /// Plugs the network card with this number, counted from 0, into another switch.
+    /// Plugs the NIC with this number, counted from 0, into another switch.
     ///
     /// # Errors
-    /// When there is no such card, or it was moved before.
-    pub fn move_card(&self, number: u8, switch: &Switch) -> Result<Port> {
+    /// When there is no such NIC, or it was moved before.
+    pub fn move_nic(&self, number: u8, switch: &Switch) -> Result<Port> {
         let namespace = &self.0.namespace;
         let bridge = format!("br{}", number + 1);
         let cable = format!("{UPLINK}{number}");
@@ -328,7 +328,7 @@ impl Machine {
         })
     }
 
-    /// Sets the link state of the guest's network card. The guest does not notice when its port is down.
+    /// Sets the link state of the guest's NIC. The guest does not notice when its port is down.
     ///
     /// # Errors
     /// When the monitor does not answer.
@@ -338,20 +338,20 @@ impl Machine {
         Ok(())
     }
 
-    /// Like [`Machine::set_carrier`], for all its network cards. Waits for the monitor of a machine that has just started.
+    /// Like [`Machine::set_carrier`], for all its NICs. Waits for the monitor of a machine that has just started.
     ///
     /// # Errors
     /// When the monitor does not answer.
     pub fn set_all_carriers(&self, up: bool) -> Result<()> {
         wait_until("the monitor", MONITOR_WAIT, || self.monitor("query-status", &json!({})).ok())?;
-        for number in 1..self.0.cards {
+        for number in 1..self.0.nics {
             self.monitor("set_link", &json!({"name": arguments::netdev(number), "up": up}))?;
         }
         self.set_carrier(up)
     }
 
-    /// Takes the link of the first card away for `delay`, each time that the console prints `text`.
-    /// A real card loses its link when a driver resets it. Lasts until the machine is powered off.
+    /// Takes the link of the first NIC away for `delay`, each time that the console prints `text`.
+    /// A real NIC loses its link when a driver resets it. Lasts until the machine is powered off.
     ///
     /// # Errors
     /// When no thread can be started.

@@ -13,7 +13,7 @@ const DEFAULT_FAILURES: [&str; 1] = ["Kernel panic - not syncing"];
 /// Firmware of a machine.
 #[derive(Clone, Debug)]
 pub enum Firmware {
-    /// SeaBIOS, which finds the iPXE option ROM of the network card.
+    /// SeaBIOS, which finds the iPXE option ROM of the NIC.
     Bios,
     /// OVMF with its own network drivers.
     Uefi(Uefi),
@@ -121,7 +121,7 @@ impl DirectKernel {
     }
 }
 
-/// A machine without a display, with a virtio network card and two serial ports.
+/// A machine without a display, with a virtio NIC and two serial ports.
 #[derive(Clone, Debug)]
 pub struct MachineSpec {
     /// Its name in the lab.
@@ -132,9 +132,9 @@ pub struct MachineSpec {
     pub memory_mib: u32,
     /// Its processors.
     pub cpus: u8,
-    /// Its network cards, all on the same switch. It boots over the first; the others are at the PCI addresses
+    /// Its NICs, all on the same switch. It boots over the first; the others are at the PCI addresses
     /// `0000:00:11.0` and so on.
-    pub cards: u8,
+    pub nics: u8,
     /// Its Ethernet address; the lab chooses one if `None`.
     pub mac: Option<Mac>,
     /// The UUID of its mainboard. Without one DHCP option 97 is all zeros, the same for every machine.
@@ -147,7 +147,7 @@ pub struct MachineSpec {
     pub disks: Vec<PathBuf>,
     /// The time of its clock when it is powered on, such as `2020-01-01T00:00:00`; the current time if `None`.
     pub clock: Option<String>,
-    /// Whether taps connect its network cards. If not, or without access to `/dev/net/tun`, vhost-user does.
+    /// Whether taps connect its NICs. If not, or without access to `/dev/net/tun`, vhost-user does.
     pub taps: bool,
 }
 
@@ -160,7 +160,7 @@ impl MachineSpec {
             firmware,
             memory_mib: DEFAULT_MEMORY_MIB,
             cpus: 1,
-            cards: 1,
+            nics: 1,
             mac: None,
             uuid: None,
             reboots: false,
@@ -183,10 +183,10 @@ impl MachineSpec {
         MachineSpec { cpus, ..self }
     }
 
-    /// Sets the number of its network cards.
+    /// Sets the number of its NICs.
     #[must_use]
-    pub fn cards(self, cards: u8) -> MachineSpec {
-        MachineSpec { cards, ..self }
+    pub fn nics(self, nics: u8) -> MachineSpec {
+        MachineSpec { nics, ..self }
     }
 
     /// Sets its Ethernet address.
@@ -201,7 +201,7 @@ impl MachineSpec {
         MachineSpec { uuid: Some(uuid.into()), ..self }
     }
 
-    /// Connects its network cards without taps.
+    /// Connects its NICs without taps.
     #[must_use]
     pub fn without_taps(self) -> MachineSpec {
         MachineSpec { taps: false, ..self }

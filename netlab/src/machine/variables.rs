@@ -40,7 +40,7 @@ impl Uefi {
         uefi.with_records(&records, output)
     }
 
-    /// Returns firmware that boots from the VLAN `id` of the card `mac`, and writes its variables to the file `output`.
+    /// Returns firmware that boots from the VLAN `id` of the NIC `mac`, and writes its variables to the file `output`.
     ///
     /// # Errors
     /// As [`Uefi::with_keys`].

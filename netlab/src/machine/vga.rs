@@ -28,11 +28,11 @@ const START_LOW: u8 = 0x0d;
 pub struct ScreenText {
     /// What a monitor shows.
     pub visible: String,
-    /// The lines that have scrolled off the top, the oldest first. The card holds up to 179.
+    /// The lines that have scrolled off the top, the oldest first. The NIC holds up to 179.
     pub scrolled: String,
 }
 
-/// Reads the screen. The machine stands still meanwhile, because the monitor shares the card's index registers with it.
+/// Reads the screen. The machine stands still meanwhile, because the monitor shares the VGA card's index registers with it.
 pub(super) fn read(monitor: &Path) -> Result<ScreenText, String> {
     let was_running = qmp::execute(monitor, "query-status", &json!({}))?["running"] == true;
     qmp::execute(monitor, "stop", &json!({}))?;
@@ -78,7 +78,7 @@ fn human(monitor: &Path, line: &str) -> Result<Value, String> {
     qmp::execute(monitor, "human-monitor-command", &json!({"command-line": line}))
 }
 
-/// Decodes the card's `memory`, which is shown from the cell `start` on.
+/// Decodes the NIC's `memory`, which is shown from the cell `start` on.
 ///
 /// Linux scrolls by moving the start. At the end of the memory it copies the lines that stay to the beginning.
 fn decode(memory: &[u8], start: usize) -> ScreenText {

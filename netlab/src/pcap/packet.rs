@@ -28,7 +28,7 @@ impl<'a> Packet<'a> {
             return None;
         };
         let header = ip.header();
-        // A segment that the sender's card would split may have a total length of 0: only the frame's length is known
+        // A segment that the sender's NIC would split may have a total length of 0: only the frame's length is known
         // then.
         let ip_bytes = match u64::from(header.total_len()) {
             0 => u64::from(length).saturating_sub(Ethernet2Header::LEN as u64),

@@ -180,7 +180,7 @@ async fn ask(
     }
 }
 
-/// Returns the one of `addresses` that an ARP packet claims, and for which card.
+/// Returns the one of `addresses` that an ARP packet claims, and for which NIC.
 fn claim_in(packet: &[u8], addresses: &BTreeSet<Ipv4Addr>, own: [u8; 6]) -> Option<(Ipv4Addr, [u8; 6])> {
     let arp = Arp::parse(packet)?;
     Some((*addresses.iter().find(|address| arp.claims(**address, own))?, arp.sender_mac))

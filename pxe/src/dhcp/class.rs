@@ -141,7 +141,7 @@ pub struct Client {
 }
 
 impl Client {
-    /// Classifies the sender of a packet; `None` if it sends neither a hardware address nor a client id.
+    /// Classifies the sender of a packet; `None` if it sends neither a MAC address nor a client id.
     #[must_use]
     pub fn classify(packet: &Packet) -> Option<Self> {
         let key = ClientKey::of(packet)?;

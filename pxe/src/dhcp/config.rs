@@ -57,7 +57,7 @@ pub struct Config {
     pub mode: Mode,
     /// This node's address on the link: the server id, and the address of TFTP and HTTP.
     pub server: Ipv4Addr,
-    /// Hardware address of this node's interface on the link.
+    /// MAC address of this node's interface on the link.
     pub own: ClientKey,
     /// Port of this node's HTTP service.
     pub http_port: u16,

@@ -168,7 +168,7 @@ pub struct Core {
     takeovers: Takeovers,
     ipv6: Ipv6,
     routers: Routers,
-    /// The nodes that have claimed an address for this node's hardware address, and how often.
+    /// The nodes that have claimed an address for this node's MAC address, and how often.
     rivals: BTreeMap<MemberId, u32>,
     changed: BTreeSet<Holder>,
     packets: VecDeque<Output>,

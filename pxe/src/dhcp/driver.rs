@@ -32,7 +32,7 @@ use super::observation::Observation;
 use super::rank::MemberId;
 use super::time::Time;
 use crate::bind::PortOwner;
-use crate::other_cards::OtherCards;
+use crate::other_nics::OtherNics;
 
 pub(super) use sockets::Endpoints;
 pub use sockets::Sockets;
@@ -142,16 +142,16 @@ pub fn start_with_standing(
     sockets: Option<Sockets>,
     cancel: &CancellationToken,
 ) -> Result<(DhcpHandle, Replication, BootEvents), DriverError> {
-    start_on_cards(interface, OtherCards::Ignored, config, me, standing, sockets, cancel)
+    start_on_nics(interface, OtherNics::Ignored, config, me, standing, sockets, cancel)
 }
 
-/// Like [`start_with_standing`], but also answers the requests for this node's address that arrive on other `cards`.
+/// Like [`start_with_standing`], but also answers the requests for this node's address that arrive on other `nics`.
 ///
 /// # Errors
 /// As [`start`].
-pub fn start_on_cards(
+pub fn start_on_nics(
     interface: &str,
-    cards: OtherCards,
+    nics: OtherNics,
     config: Config,
     me: MemberId,
     standing: Standing,
@@ -170,7 +170,7 @@ pub fn start_on_cards(
     };
     let mut endpoints = sockets::Endpoints::open(&interface, sockets.as_ref(), mode)?;
     let cannot_watch = |error| sockets::socket_error("watch the link", &interface, error);
-    endpoints.listen_on(cards).map_err(cannot_watch)?;
+    endpoints.listen_on(nics).map_err(cannot_watch)?;
     if mode != Mode::Off {
         endpoints.use_families(&interface, families)?;
     }

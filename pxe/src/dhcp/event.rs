@@ -75,7 +75,7 @@ pub fn yielded_reason(server: Ipv4Addr) -> String {
 pub struct BootEvent {
     /// The kind.
     pub stage: Stage,
-    /// The client's hardware address.
+    /// The client's MAC address.
     pub client: Holder,
     /// The client's class, if a packet of the client caused this event.
     pub class: Option<ClientClass>,

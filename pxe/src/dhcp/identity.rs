@@ -1,4 +1,4 @@
-//! What identifies a client in reservations: hardware address, client id, or UUID of the machine.
+//! What identifies a client in reservations: MAC address, client id, or UUID of the machine.
 
 use std::fmt;
 use std::str::FromStr;
@@ -90,7 +90,7 @@ impl fmt::Debug for MachineId {
 /// What a reservation identifies its client by, in order of precedence.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub enum ClientMatch {
-    /// The hardware address.
+    /// The MAC address.
     Hardware(ClientKey),
     /// The client id (option 61), all bytes of it.
     Id(Vec<u8>),
@@ -120,7 +120,7 @@ impl fmt::Display for ClientMatch {
 /// The identifiers that a client sends.
 #[derive(Debug, Clone, Copy)]
 pub struct ClientIdentity<'a> {
-    /// The hardware address.
+    /// The MAC address.
     pub key: ClientKey,
     /// The client id, if the client sends one.
     pub id: Option<&'a [u8]>,
@@ -129,7 +129,7 @@ pub struct ClientIdentity<'a> {
 }
 
 impl ClientIdentity<'_> {
-    /// Returns the identity of a client of which only the hardware address is known.
+    /// Returns the identity of a client of which only the MAC address is known.
     #[must_use]
     pub fn of_key(key: ClientKey) -> Self {
         Self { key, id: None, machine: None }

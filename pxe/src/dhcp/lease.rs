@@ -44,7 +44,7 @@ impl Default for LeaseTimes {
 /// The holder of an address.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 pub enum Holder {
-    /// A client, or a node by the hardware address of its interface.
+    /// A client, or a node by the MAC address of its interface.
     Client(ClientKey),
     /// An unknown host that uses an address of the pool: a client declined it, or ARP shows it.
     Foreign(Ipv4Addr),

@@ -10,7 +10,7 @@ use super::client::ClientKey;
 pub enum Observation {
     /// The client's firmware is U-Boot.
     UBoot {
-        /// The client's hardware address.
+        /// The client's MAC address.
         client: ClientKey,
     },
     /// The client has a proxy's offer from this node, and requests its address from another server.
@@ -22,7 +22,7 @@ pub enum Observation {
     },
     /// A server outside of the fabric gives the client a boot file that no node serves.
     OtherBootFile {
-        /// The client's hardware address.
+        /// The client's MAC address.
         client: ClientKey,
         /// That server.
         server: Ipv4Addr,
@@ -31,7 +31,7 @@ pub enum Observation {
     },
     /// A server outside of the fabric sends the client to a node for a boot file, which the node may lack.
     FileAtNode {
-        /// The client's hardware address.
+        /// The client's MAC address.
         client: ClientKey,
         /// That server.
         server: Ipv4Addr,

@@ -10,7 +10,7 @@ use dhcproto::v4::borrowed::Message;
 use dhcproto::v4::{self, Encodable, MAGIC, MIN_PACKET_SIZE};
 pub use dhcproto::v4::{Architecture, MessageType, OptionCode};
 
-use super::client::{ClientKey, ETHERNET, MAX_HARDWARE_ADDRESS};
+use super::client::{ClientKey, ETHERNET, MAX_MAC_ADDRESS};
 
 /// Longest packet that is decoded: an Ethernet jumbo frame. The sockets' buffers have this size.
 pub const MAX_PACKET: usize = 9000;
@@ -51,7 +51,7 @@ pub enum PacketError {
     NoCookie,
     /// `hlen` is above 16.
     #[error("the MAC address claims {0} bytes; the field holds 16")]
-    HardwareAddress(u8),
+    MacAddress(u8),
     /// Option 53 is missing or empty: BOOTP.
     #[error("the message type (option 53) is missing")]
     NoMessageType,
@@ -86,7 +86,7 @@ pub struct Packet {
     /// The last bytes of the `sname` field.
     pub(super) name_end: [u8; NAME_END],
     hardware_length: u8,
-    hardware_address: [u8; MAX_HARDWARE_ADDRESS],
+    mac_address: [u8; MAX_MAC_ADDRESS],
     options: Options,
 }
 
@@ -105,8 +105,8 @@ impl Packet {
             return Err(PacketError::NoCookie);
         }
         // `Message::chaddr` trusts this length.
-        if usize::from(header.hlen()) > MAX_HARDWARE_ADDRESS {
-            return Err(PacketError::HardwareAddress(header.hlen()));
+        if usize::from(header.hlen()) > MAX_MAC_ADDRESS {
+            return Err(PacketError::MacAddress(header.hlen()));
         }
         let (options, overload) = read_options(bytes);
         let message_type = match options.get(OptionCode::MessageType) {
@@ -123,8 +123,8 @@ impl Packet {
                 return Err(PacketError::LongOption(code.into()));
             }
         }
-        let mut hardware_address = [0; MAX_HARDWARE_ADDRESS];
-        hardware_address.iter_mut().zip(header.chaddr()).for_each(|(to, from)| *to = *from);
+        let mut mac_address = [0; MAX_MAC_ADDRESS];
+        mac_address.iter_mut().zip(header.chaddr()).for_each(|(to, from)| *to = *from);
         Ok(Self {
             op: fields[0],
             hardware_type: fields[1],
@@ -138,15 +138,15 @@ impl Packet {
             message_type,
             name_end: fields[..SNAME_END].last_chunk().copied().unwrap_or_default(),
             hardware_length: header.hlen(),
-            hardware_address,
+            mac_address,
             options,
         })
     }
 
     /// Makes the message of an Ethernet client, without addresses and options.
     pub(super) fn request(message_type: MessageType, mac: [u8; 6], xid: u32) -> Self {
-        let mut hardware_address = [0; MAX_HARDWARE_ADDRESS];
-        hardware_address[..mac.len()].copy_from_slice(&mac);
+        let mut mac_address = [0; MAX_MAC_ADDRESS];
+        mac_address[..mac.len()].copy_from_slice(&mac);
         Self {
             op: BOOT_REQUEST,
             hardware_type: ETHERNET,
@@ -160,7 +160,7 @@ impl Packet {
             message_type,
             name_end: [0; NAME_END],
             hardware_length: 6,
-            hardware_address,
+            mac_address,
             options: Options::default(),
         }
     }
@@ -176,10 +176,10 @@ impl Packet {
         }
     }
 
-    /// Returns the client's hardware address: `hlen` bytes, 0 to 16.
+    /// Returns the client's MAC address: `hlen` bytes, 0 to 16.
     #[must_use]
     pub fn chaddr(&self) -> &[u8] {
-        self.hardware_address.get(..usize::from(self.hardware_length)).unwrap_or_default()
+        self.mac_address.get(..usize::from(self.hardware_length)).unwrap_or_default()
     }
 
     /// Returns the bytes of an option; an option sent in several parts is joined (RFC 3396).

@@ -47,7 +47,7 @@ pub(super) enum Answer<'a> {
     Nak { why: &'a str },
     /// An OFFER, or on port 4011 an ACK, with a boot file and no address.
     Proxy { kind: MessageType },
-    /// An OFFER or ACK for iPXE with an address and nothing else. A netmask would end up on the kernel line.
+    /// An OFFER or ACK for iPXE with an address and nothing else. A netmask would end up on the kernel command line.
     Placeholder { kind: MessageType, address: Ipv4Addr },
 }
 

@@ -111,7 +111,7 @@ impl Reservations {
         }
     }
 
-    /// Finds the reservation of a client: by hardware address, then client id, then UUID.
+    /// Finds the reservation of a client: by MAC address, then client id, then UUID.
     pub(super) fn of(&self, client: &ClientIdentity<'_>) -> Option<&Reservation> {
         if self.by_client.is_empty() {
             return None;

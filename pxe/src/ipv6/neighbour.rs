@@ -12,7 +12,7 @@ const ADVERTISEMENT: u8 = 136;
 /// Length of either message without options.
 const LENGTH: usize = 24;
 
-/// Encodes the question of the card `own` for `address`.
+/// Encodes the question of the NIC `own` for `address`.
 #[must_use]
 pub fn solicit(own: [u8; 6], address: Ipv6Addr) -> Frame {
     let [.., a, b, c] = address.octets();

@@ -29,7 +29,7 @@ use super::transfer::Job;
 use super::wire::{self, Arrival};
 use super::{DRAIN, TftpConfig, lockstep};
 use crate::files::BootFiles;
-use crate::other_cards::{CardSockets, OtherCards};
+use crate::other_nics::{NicSockets, OtherNics};
 use crate::shutdown::Shutdown;
 
 /// Longest request: RFC 2347 allows 512 bytes.
@@ -63,17 +63,17 @@ impl TftpServer {
         config: TftpConfig,
         stop: CancellationToken,
     ) -> io::Result<Self> {
-        Self::serve_on_cards(socket, OtherCards::Ignored, files, config, stop)
+        Self::serve_on_nics(socket, OtherNics::Ignored, files, config, stop)
     }
 
-    /// Like [`Self::serve`], but also answers the requests for the interface's addresses that arrive on other `cards`.
-    /// While there are such cards, transfers are bound to no interface.
+    /// Like [`Self::serve`], but also answers the requests for the interface's addresses that arrive on other `nics`.
+    /// While there are such NICs, transfers are bound to no interface.
     ///
     /// # Errors
     /// As [`Self::serve`].
-    pub fn serve_on_cards(
+    pub fn serve_on_nics(
         socket: UdpSocket,
-        cards: OtherCards,
+        nics: OtherNics,
         files: Arc<dyn BootFiles>,
         config: TftpConfig,
         stop: CancellationToken,
@@ -89,7 +89,7 @@ impl TftpServer {
             .build()?;
         let entered = runtime.enter();
         let listener = Arc::new(UdpSocket::from_std(socket)?);
-        let elsewhere = CardSockets::beside(&listener, cards)?;
+        let elsewhere = NicSockets::beside(&listener, nics)?;
         drop(entered);
         let service = Arc::new(Service {
             listener,
@@ -146,7 +146,7 @@ struct Service {
 }
 
 impl Service {
-    async fn run(self: Arc<Self>, mut elsewhere: CardSockets, stop: CancellationToken) {
+    async fn run(self: Arc<Self>, mut elsewhere: NicSockets, stop: CancellationToken) {
         let mut buffer = [0; REQUEST_BUFFER];
         loop {
             let arrival = tokio::select! {
@@ -160,8 +160,8 @@ impl Service {
             };
             match arrival {
                 Ok(arrival) => {
-                    let is_only_card = elsewhere.iter().next().is_none();
-                    self.on_datagram(buffer.get(..arrival.len).unwrap_or_default(), arrival, is_only_card);
+                    let is_only_nic = elsewhere.iter().next().is_none();
+                    self.on_datagram(buffer.get(..arrival.len).unwrap_or_default(), arrival, is_only_nic);
                 }
                 Err(error) => {
                     tracing::debug!(%error, "receiving a TFTP request failed");
@@ -175,7 +175,7 @@ impl Service {
         self.tracker.wait().await;
     }
 
-    fn on_datagram(self: &Arc<Self>, datagram: &[u8], arrival: Arrival, is_only_card: bool) {
+    fn on_datagram(self: &Arc<Self>, datagram: &[u8], arrival: Arrival, is_only_nic: bool) {
         // An empty datagram is a probe of the firewall.
         if datagram.is_empty() {
             return;
@@ -197,7 +197,7 @@ impl Service {
         let verdict = self.table.lock().request(arrival.client, datagram);
         match verdict {
             RequestDecision::Begin(id, state) => {
-                self.begin(datagram.to_vec(), arrival, is_only_card, id, state);
+                self.begin(datagram.to_vec(), arrival, is_only_nic, id, state);
             }
             RequestDecision::Repeated => self.counters.0.lock().repeated += 1,
             RequestDecision::Full => self.counters.0.lock().over_bound += 1,
@@ -208,13 +208,13 @@ impl Service {
         self: &Arc<Self>,
         datagram: Vec<u8>,
         arrival: Arrival,
-        is_only_card: bool,
+        is_only_nic: bool,
         id: u64,
         state: TransferState,
     ) {
         let service = Arc::clone(self);
         let job = Job {
-            listener: is_only_card.then(|| Arc::clone(&self.listener)),
+            listener: is_only_nic.then(|| Arc::clone(&self.listener)),
             files: Arc::clone(&self.files),
             config: Arc::clone(&self.config),
             client: arrival.client,

@@ -17,7 +17,7 @@ use tokio_util::sync::CancellationToken;
 use crate::dhcp_lab::{Host, INTERFACE, Lab};
 
 /// Timeout of each step.
-const PATIENCE: Duration = Duration::from_secs(20);
+const TIMEOUT: Duration = Duration::from_secs(20);
 
 /// The service of one node, in its namespace.
 struct Node {
@@ -74,7 +74,7 @@ impl Node {
                             }
                         };
                         answer
-                            .send(tokio::time::timeout(PATIENCE, found).await.expect("no such event"))
+                            .send(tokio::time::timeout(TIMEOUT, found).await.expect("no such event"))
                             .unwrap();
                     }
                     Call::Pause(paused, resume) => {
@@ -86,7 +86,7 @@ impl Node {
             }
             stop(handle, forwarding).await;
         });
-        started.recv_timeout(PATIENCE).expect("the service starts");
+        started.recv_timeout(TIMEOUT).expect("the service starts");
         Self { host, address, calls, thread }
     }
 
@@ -227,7 +227,7 @@ fn a_late_node_does_not_repeat_the_offers_of_its_standby() {
     host.add_address(Ipv4Addr::new(10, 9, 0, 50));
     let socket = host.run(|| async { UdpSocket::bind("0.0.0.0:68").unwrap() }).join().unwrap();
     socket.set_broadcast(true).unwrap();
-    socket.set_read_timeout(Some(PATIENCE)).unwrap();
+    socket.set_read_timeout(Some(TIMEOUT)).unwrap();
 
     let (resume, resumed) = std::sync::mpsc::channel();
     late.ask(|paused| Call::Pause(paused, resumed));
@@ -249,7 +249,7 @@ fn a_late_node_does_not_repeat_the_offers_of_its_standby() {
     assert!(standby.counters().standby_answers > 0);
     drop(resume);
 
-    let end = Instant::now() + PATIENCE;
+    let end = Instant::now() + TIMEOUT;
     while late.counters().discovers < CLIENTS.into() {
         assert!(Instant::now() < end, "{:?}", late.counters());
     }
@@ -303,7 +303,7 @@ fn a_successor_uses_the_sockets_of_its_predecessor() {
         ended.await.unwrap();
         second.stop().await;
     });
-    wait.recv_timeout(PATIENCE).unwrap();
+    wait.recv_timeout(TIMEOUT).unwrap();
     assert_eq!(client.udhcpc(&[]).address("serverid"), address);
     end.send(()).unwrap();
     node.join().unwrap();
@@ -317,7 +317,7 @@ fn solicit() -> Vec<u8> {
     socket.set_read_timeout(Some(Duration::from_millis(200))).unwrap();
     let index = Interface::find(INTERFACE).unwrap().index;
     let routers = SocketAddrV6::new("ff02::2".parse().unwrap(), 0, 0, index);
-    let end = Instant::now() + PATIENCE;
+    let end = Instant::now() + TIMEOUT;
     let mut buffer = [0; 1500];
     while Instant::now() < end {
         // Fails until the interface has its link-local address.
@@ -355,7 +355,7 @@ fn arp_probes_find_used_addresses() {
         let free = Ipv4Addr::new(10, 9, 0, 3);
         // The port may need a moment until it forwards.
         let search = async { while !arp::probe(&interface, used, arp::PROBE_TIME).await.unwrap() {} };
-        tokio::time::timeout(PATIENCE, search).await.expect("the used address is found");
+        tokio::time::timeout(TIMEOUT, search).await.expect("the used address is found");
         arp::probe(&interface, free, arp::PROBE_TIME).await.unwrap()
     });
     assert!(!found.join().unwrap());

@@ -22,7 +22,7 @@ use super::restarts::{self, Restart};
 pub(super) struct Effects {
     /// What machines boot next.
     versions: Vec<Effect>,
-    /// The machines' hardware addresses.
+    /// The machines' MAC addresses.
     hardware: Vec<Effect>,
     /// The machines' fixed addresses.
     addresses: Vec<Effect>,
@@ -79,9 +79,9 @@ impl Effects {
             })
         });
 
-        let cards = configurations.map(cards);
+        let nics = configurations.map(nics);
         let mut hardware = compare(listed(), |name| {
-            cards.each_ref().map(|all| name.and_then(|name| all.get(name)).cloned().unwrap_or_default())
+            nics.each_ref().map(|all| name.and_then(|name| all.get(name)).cloned().unwrap_or_default())
         });
         hardware.retain(|effect| !effect.old.is_empty() && !effect.new.is_empty());
         let addresses = compare(listed(), |name| {
@@ -160,12 +160,12 @@ fn compare<'a>(
     by_values.into_iter().map(effect).collect()
 }
 
-/// Returns the hardware addresses of each machine.
-fn cards(configuration: &Configuration) -> BTreeMap<&str, Vec<String>> {
-    let mut cards = BTreeMap::<_, Vec<String>>::new();
+/// Returns the MAC addresses of each machine.
+fn nics(configuration: &Configuration) -> BTreeMap<&str, Vec<String>> {
+    let mut nics = BTreeMap::<_, Vec<String>>::new();
     for (mac, name) in configuration.by_hardware() {
-        cards.entry(name).or_default().push(mac.to_string());
+        nics.entry(name).or_default().push(mac.to_string());
     }
-    cards.values_mut().for_each(|macs| macs.sort());
-    cards
+    nics.values_mut().for_each(|macs| macs.sort());
+    nics
 }

@@ -9,7 +9,7 @@ use config::review::image::SharedImage;
 use fabric::content::BlobRef;
 use fabric::id::ObjectId;
 use fabric::trust::{Arch, Release, Settings};
-use machine::system::trial;
+use machine::system::dry_run;
 use operator::choice::{Chooser, Reason};
 use operator::publish::Fabric;
 use operator::rollouts::borrowed;
@@ -100,11 +100,11 @@ fn open(fabric: &Fabric, release: &Release) -> Option<anyhow::Result<SharedImage
     // If the store lacks the first stage, only the modules of the root are known.
     let first_stage =
         path(&release.first_stage).and_then(|path| image::first_stage_modules(&path, version).ok());
-    let kernel = trial::Kernel {
+    let kernel = dry_run::Kernel {
         arch: release.arch,
         version: version.clone(),
         arguments: release.cmdline.clone(),
         first_stage,
     };
-    Some(trial::open(&root, kernel))
+    Some(dry_run::open(&root, kernel))
 }

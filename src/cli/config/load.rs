@@ -11,7 +11,7 @@ use lab::topology::configuration::keep_own_entries;
 use model::arch;
 use model::identity::KeepIdentity;
 use model::identity::policy::Admit;
-use model::kernel_line::sealed;
+use model::kernel_cmdline::sealed;
 use model::secure_boot::{self, SIGNED_IMAGE};
 use model::settings;
 use operator::loaded::LoadedConfig;

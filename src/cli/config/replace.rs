@@ -150,8 +150,8 @@ fn set_files(session: &Session, args: &SetArgs) -> anyhow::Result<Outcome> {
 fn warn_of_site_lease(before: &Configuration, status: Option<&Status>, name: &str, new: &[String]) {
     let Some(address) = before.addresses_of(name).first() else { return };
     let is_proxy = status.and_then(|status| status.dhcp.as_ref()).is_some_and(|dhcp| !dhcp.gives_addresses);
-    let cards = before.by_hardware().filter(|(_, owner)| *owner == name).map(|(mac, _)| mac.to_string());
-    let old: Vec<String> = cards.filter(|mac| !new.contains(mac)).collect();
+    let nics = before.by_hardware().filter(|(_, owner)| *owner == name).map(|(mac, _)| mac.to_string());
+    let old: Vec<String> = nics.filter(|mac| !new.contains(mac)).collect();
     if !old.is_empty() && (is_proxy || before.authority_at(*address) == Some(Authority::Site)) {
         eprintln!(
             "Warning: the site's DHCP server holds {address} for {} until that lease ends. Before you power on the \

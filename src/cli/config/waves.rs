@@ -4,7 +4,7 @@ use anyhow::ensure;
 use config::configuration::names::fold;
 use fabric::trust::Settings;
 use model::text::Printable;
-use operator::plan::set_config::waves::{InWaves, Sequel};
+use operator::plan::set_config::waves::{AfterSigning, InWaves};
 use operator::request;
 use rollout::{Action, Rollout};
 use serde::Serialize;
@@ -76,9 +76,9 @@ pub(super) fn describe(session: &Session, InWaves { rollout, machines, rules, ..
 pub(super) fn follow(session: &Session, waves: InWaves, target: &Settings) -> anyhow::Result<Waves> {
     let InWaves { rollout, machines, sequel, .. } = waves;
     match &sequel {
-        Sequel::Done => {}
-        Sequel::Leave => ensure!(session.open()?.pending_waves().is_some(), REPLACED),
-        Sequel::Follow(allowed) => {
+        AfterSigning::Done => {}
+        AfterSigning::Leave => ensure!(session.open()?.pending_waves().is_some(), REPLACED),
+        AfterSigning::Follow(allowed) => {
             if !rollout.is_back() {
                 eprintln!(
                     "If you interrupt this command, the machines continue, and `bootfabric rollout finish` is left to you. \
@@ -92,7 +92,7 @@ pub(super) fn follow(session: &Session, waves: InWaves, target: &Settings) -> an
             ensure!(session.open()?.settings()? == *target, REPLACED);
         }
     }
-    Ok(Waves { rollout, machines, done: !matches!(sequel, Sequel::Leave) })
+    Ok(Waves { rollout, machines, done: !matches!(sequel, AfterSigning::Leave) })
 }
 
 #[cfg(test)]

@@ -58,7 +58,8 @@ Examples:
   bootfabric image build base.toml --arch arm64
   bootfabric image build root.tar --kernel linux-image.deb --name debian
 
-docs/02-images/02-recipes.md describes recipes, kernels and container images."
+docs/02-images/02-recipes.md describes recipes and kernels, and
+docs/02-images/05-containers.md the other sources."
 )]
 pub(super) struct BuildArgs {
     /// Recipe, root filesystem or container image

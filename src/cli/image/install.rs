@@ -81,7 +81,7 @@ pub(crate) fn run(args: &InstallArgs) -> anyhow::Result<()> {
     let request = Request {
         disk: args.disk.to_string(),
         wipe: args.wipe,
-        line: format!("{} {}", model::kernel_line::appendable(&release.cmdline), args.cmdline),
+        line: format!("{} {}", model::kernel_cmdline::appendable(&release.cmdline), args.cmdline),
         image,
         store,
         loader,

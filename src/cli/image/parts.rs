@@ -10,11 +10,11 @@ use image::loaders::LoaderFile;
 use image::options::{DEFAULT_MODULES, Options, default_arguments};
 use image::{Effort, KernelSource, RootSource, cross};
 use model::kernel_features::modes::WantedMode;
-use model::{arch, kernel_line};
+use model::{arch, kernel_cmdline};
 
 /// Parses `--cmdline`. A wrong value would stop all machines that boot the image.
 pub(super) fn kernel_arguments(text: &str) -> Result<String, String> {
-    kernel_line::check(text).map(|()| text.to_owned())
+    kernel_cmdline::check(text).map(|()| text.to_owned())
 }
 
 /// Finds this program for `arch`. Warns if that file is another version than the running program.

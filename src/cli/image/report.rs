@@ -9,7 +9,7 @@ use image::Part;
 use image::build::Built;
 use image::versions::Version;
 use machine::firmware_files;
-use machine::system::trial;
+use machine::system::dry_run;
 use model::ports::Ports;
 use model::units::human_bytes;
 use operator::publish::Fabric;
@@ -168,15 +168,15 @@ pub(super) fn warnings(
     warnings
 }
 
-/// Warns of a firewall in the image that the configuration does not open, and of settings for cards that have no effect.
+/// Warns of a firewall in the image that the configuration does not open, and of settings for NICs that have no effect.
 fn network_warnings(fabric: &Fabric, release: &Release) -> anyhow::Result<Vec<String>> {
     let settings = fabric.settings()?;
     let Some(root) = fabric.store.blob(&release.root.blob).filter(|blob| blob.is_complete()) else {
         return Ok(Vec::new());
     };
     let is_open = || fabric.configuration(&settings).is_ok_and(|configuration| configuration.opens_ports());
-    let found = trial::network_warnings(&root.path(), Ports::of(&settings))?;
-    Ok(found.firewall.filter(|_| !is_open()).into_iter().chain(found.ignored_cards).collect())
+    let found = dry_run::network_warnings(&root.path(), Ports::of(&settings))?;
+    Ok(found.firewall.filter(|_| !is_open()).into_iter().chain(found.ignored_nics).collect())
 }
 
 /// Formats the suffix " and N more"; empty if `count` is 0.

@@ -47,7 +47,7 @@ pub(super) struct UkiArgs {
 
 pub(super) fn run(args: UkiArgs) -> anyhow::Result<()> {
     let UkiArgs { kernel, initrd, cmdline, stub, output, allow_private_keys } = args;
-    model::kernel_line::check_quotes(&cmdline).map_err(anyhow::Error::msg).context("--cmdline")?;
+    model::kernel_cmdline::check_quotes(&cmdline).map_err(anyhow::Error::msg).context("--cmdline")?;
     refuse_as_output(&output)?;
     // A link stays, and its target is replaced.
     let place = output.canonicalize().unwrap_or_else(|_| output.clone());

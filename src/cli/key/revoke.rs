@@ -21,7 +21,7 @@ The computers that have joined with the key lose their
 membership. The command ends with the secrets that you should change.
 
 To undo what a thief signed, revoke the key in a backup from before the theft,
-then start the node. See docs/06-operations/13-backups.md.")]
+then start the node. See docs/07-security/03-keys.md.")]
 pub(super) struct Args {
     /// Name, fingerprint or public key
     #[arg(value_name = "KEY")]

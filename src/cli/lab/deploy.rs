@@ -39,7 +39,8 @@ const END: Duration = Duration::from_secs(30);
 #[derive(Debug, clap::Args)]
 #[command(after_help = "\
 Needs no root. The lab runs in the background until `lab destroy`. If its main
-process exits, the whole lab stops. See docs/01-getting-started/04-lab.md for the file format.
+process exits, the whole lab stops.
+See docs/01-getting-started/05-lab-topology.md for the file format.
 
 Example file:
   fabric = \"/var/lib/bootfabric\"      # or [image.NAME] with a source

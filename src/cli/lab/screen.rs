@@ -11,7 +11,7 @@ use crate::cli::time;
 
 /// Polling interval for the screen. Each look stops the machine for a moment.
 const POLL: Duration = Duration::from_secs(1);
-/// How long `--until` accepts a screen that cannot be read. A machine that starts has none until its BIOS has set the card up.
+/// How long `--until` accepts a screen that cannot be read. A machine that starts has none until its BIOS has set the graphics card up.
 const STARTING: Duration = Duration::from_secs(15);
 
 #[derive(Debug, Clone, clap::Args)]

@@ -21,7 +21,7 @@ const FILE: &str = "identities.json";
 /// Machines that are asked at once.
 const AT_ONCE: usize = 64;
 /// After this time no further machine is asked: those that are switched off take seconds each.
-const PATIENCE: Duration = Duration::from_secs(8);
+const TIMEOUT: Duration = Duration::from_secs(8);
 
 /// Identities by node.
 pub(super) type Identities = BTreeMap<NodeId, Identity>;
@@ -44,7 +44,7 @@ pub(super) fn remember(home: &Home, identities: &Identities) {
 pub(in crate::cli) fn ask(waiting: &[&WaitingStatus], port: u16) -> Identities {
     let mut answers = Identities::new();
     let began = Instant::now();
-    for some in waiting.chunks(AT_ONCE).take_while(|_| began.elapsed() < PATIENCE) {
+    for some in waiting.chunks(AT_ONCE).take_while(|_| began.elapsed() < TIMEOUT) {
         std::thread::scope(|scope| {
             let start = |machine: &&WaitingStatus| {
                 let node = machine.node;

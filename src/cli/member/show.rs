@@ -97,7 +97,7 @@ fn applicant<'a>(
     Applicant { machine, source: identity.map(|it| it.source), identity, known_as, why, command }
 }
 
-/// Finds the member with this name, else with this hardware address. A running one comes first, a revoked one last.
+/// Finds the member with this name, else with this MAC address. A running one comes first, a revoked one last.
 fn predecessor<'a>(members: &'a Members, name: &str, mac: &str) -> Option<&'a MemberStatus> {
     let best = |is_meant: &dyn Fn(&MemberStatus) -> bool| {
         members.members.iter().filter(|it| is_meant(it)).min_by_key(|it| (!it.live, it.node.is_none()))

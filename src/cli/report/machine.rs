@@ -73,7 +73,7 @@ pub(super) fn add_this_computer(document: &mut Document, target: &TargetArgs, ha
     let diagnostics = asked.unwrap_or_else(|| Diagnostics::read(state));
     add_diagnostics(document, THIS_COMPUTER, &diagnostics);
 
-    let is_machine = !diagnostics.kernel_line.is_empty();
+    let is_machine = !diagnostics.kernel_cmdline.is_empty();
     let mut hardware = Hardware::read(&mut Listener::new(""));
     name_cards(hardware.cards.iter_mut());
     add_hardware(document, THIS_COMPUTER, &hardware, if is_machine { Detail::Full } else { Detail::Shared });
@@ -110,7 +110,7 @@ fn add_kernel_args(document: &mut Document, target: &TargetArgs, name: &str) {
     if let Some(configuration) = document.take("the configuration", configuration) {
         let arguments = configuration.kernel_args(Some(name));
         let mut redactor = Redactor::default();
-        redactor.add_kernel_line(arguments);
+        redactor.add_kernel_cmdline(arguments);
         document.add(&format!("{name}: kernel arguments of the configuration"), &redactor.apply(arguments));
     }
 }
@@ -124,10 +124,10 @@ fn add_hardware(document: &mut Document, name: &str, hardware: &Hardware, detail
 }
 
 fn add_diagnostics(document: &mut Document, name: &str, diagnostics: &Diagnostics) {
-    let Diagnostics { program, kernel, kernel_line, boot_log, agent_log, events, missing } = diagnostics;
+    let Diagnostics { program, kernel, kernel_cmdline, boot_log, agent_log, events, missing } = diagnostics;
     document.add(&format!("{name}: versions"), &format!("bootfabric {program}\n{kernel}"));
     for (title, text) in [
-        ("kernel command line", kernel_line),
+        ("kernel command line", kernel_cmdline),
         ("log of the kernel and the first stage", boot_log),
         ("log of the first stage's agent", agent_log),
         ("last events of its node", events),

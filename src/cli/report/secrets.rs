@@ -14,13 +14,13 @@ pub(super) fn redactor(target: &TargetArgs, subject: Option<&str>) -> Redactor {
     let mut redactor = Redactor::default();
     let Ok(fabric) = target.open() else { return redactor };
     for release in versions::list(&fabric).unwrap_or_default().iter().flat_map(|it| &it.release) {
-        redactor.add_kernel_line(&release.cmdline);
+        redactor.add_kernel_cmdline(&release.cmdline);
     }
     let key = target.home().and_then(|home| home.operator()).ok();
     for settings in fabric.settings().ok().into_iter().chain(fabric.last_candidate()) {
         if let Ok(configuration) = fabric.configuration(&settings) {
             for name in [subject, None].into_iter().chain(configuration.names().map(Some)) {
-                redactor.add_kernel_line(configuration.kernel_args(name));
+                redactor.add_kernel_cmdline(configuration.kernel_args(name));
             }
         }
         let files = configuration_files(&fabric.store, &settings).unwrap_or_default();

@@ -8,7 +8,7 @@ use bmc::last_resort::{hung, is_on_trial};
 use bmc::power::{Action, Boot, State, apply};
 use config::configuration::bmc::Protocol;
 use config::configuration::names::fold;
-use linux::interface::by_hardware_address;
+use linux::interface::by_mac_address;
 use model::units::human_seconds;
 use rollout::status::{RolloutMachine, RolloutStatus};
 
@@ -24,13 +24,13 @@ fn name_of(machine: &RolloutMachine) -> &str {
 
 /// Whether a machine is this computer.
 fn is_own(machine: &RolloutMachine) -> bool {
-    by_hardware_address(&machine.mac).is_ok_and(|interface| interface.is_some())
+    by_mac_address(&machine.mac).is_ok_and(|interface| interface.is_some())
 }
 
 /// The resets of one command.
 pub(super) struct Resets<'a> {
     args: &'a GroupArgs,
-    /// The machines that were found hung, by rollout and hardware address, each with the time of its reset.
+    /// The machines that were found hung, by rollout and MAC address, each with the time of its reset.
     handled: HashMap<(u32, String), Option<Instant>>,
 }
 
@@ -95,8 +95,8 @@ impl<'a> Resets<'a> {
         let state = fleet.with(name, |bmc| bmc.state());
         note_pins(&fleet);
         ensure!(state? == State::On, "it is off: switch it on with `bootfabric power on`");
-        // The operator has signed the hardware address, but a machine can report any name.
-        let is_listed = || fleet.with(name, |bmc| bmc.hardware()).is_ok_and(|it| it.cards.contains_key(&mac));
+        // The operator has signed the MAC address, but a machine can report any name.
+        let is_listed = || fleet.with(name, |bmc| bmc.hardware()).is_ok_and(|it| it.nics.contains_key(&mac));
         if configured.is_none() && !is_listed() {
             bail!(
                 "neither the configuration nor its BMC confirms that it has {mac}: use `bootfabric power cycle`"

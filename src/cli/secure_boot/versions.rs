@@ -39,7 +39,7 @@ a ROM. Try one machine first.
 ROMS is `none`, a file with one SHA-256 hash on each line, or the certificate
 that signed them. docs/07-security/05-secure-boot.md helps to choose.")]
 pub(super) struct EnrolArgs {
-    /// The ROMs of cards that may still run (repeatable)
+    /// The ROMs of NICs that may still run (repeatable)
     #[arg(long, value_name = "ROMS", required = true)]
     option_roms: Vec<PathBuf>,
     #[command(flatten)]

@@ -14,8 +14,8 @@ use node::control::{Request, ask_node};
 use node::peers::publish::Contact;
 use operator::machines::Machine;
 use operator::publish::{Fabric, Moment};
-use operator::request::Demand;
-use operator::view::{Addressing, LocalNode, Node, Observed, Sight, View};
+use operator::request::NodeRequirement;
+use operator::view::{Addressing, ClusterView, LocalNode, Node, Observed, View};
 use serde::Deserialize;
 use serde_json::Value;
 
@@ -63,15 +63,19 @@ impl From<Described> for Node {
 
 impl Session {
     /// Returns all that is known about `fabric`, with or without a node.
-    pub(super) fn view<'a>(&'a self, fabric: &'a Fabric, demand: Demand) -> anyhow::Result<View<'a>> {
+    pub(super) fn view<'a>(
+        &'a self,
+        fabric: &'a Fabric,
+        demand: NodeRequirement,
+    ) -> anyhow::Result<View<'a>> {
         let choices = fabric.choices();
         let mut awaited = BTreeSet::new();
-        if demand == Demand::Turns {
+        if demand == NodeRequirement::Turns {
             awaited.extend(choices.iter().flat_map(|choices| Configuration::names(&choices.configuration)));
         }
         let observed = match self.observe(fabric, &awaited) {
             Ok(observed) => observed,
-            Err(_) if demand == Demand::Warnings => unobserved(fabric, Sight::NoNode),
+            Err(_) if demand == NodeRequirement::Warnings => unobserved(fabric, ClusterView::NoNode),
             Err(error) => return Err(error),
         };
         Ok(View::new(fabric, choices, observed, Box::new(Computer::new(self, fabric)), Moment::now()))
@@ -85,7 +89,7 @@ impl Session {
             status => status?,
         };
         let Some((status, nodes)) = status else {
-            let sight = if may_have_machines(fabric) { Sight::NoNode } else { Sight::NoMachines };
+            let sight = if may_have_machines(fabric) { ClusterView::NoNode } else { ClusterView::NoMachines };
             return Ok(Observed { rollouts: target.rollouts(fabric)?, ..unobserved(fabric, sight) });
         };
         ensure!(
@@ -94,7 +98,7 @@ impl Session {
         );
         let is_cut_off = self.contact.borrow().get() == Some(&Some(Contact::CutOff));
         Ok(Observed {
-            sight: if is_cut_off { Sight::CutOff } else { Sight::Current },
+            sight: if is_cut_off { ClusterView::CutOff } else { ClusterView::Current },
             machines: self.machines(awaited)?,
             node: Some(local_node(status, nodes)),
             rollouts: target.rollouts(fabric)?,
@@ -127,7 +131,7 @@ impl Session {
     }
 }
 
-fn unobserved(fabric: &Fabric, sight: Sight) -> Observed {
+fn unobserved(fabric: &Fabric, sight: ClusterView) -> Observed {
     Observed { sight, node: None, machines: Vec::new(), rollouts: fabric.rollout_statuses(&[]) }
 }
 

@@ -76,8 +76,8 @@ impl Layer {
         self.kernel_args.extend_from_slice(&above.kernel_args);
     }
 
-    /// Returns the arguments for the kernel line, including `bootfabric.rack`, without those that would hide later ones.
-    pub(super) fn kernel_line(&self) -> String {
+    /// Returns the arguments for the kernel command line, including `bootfabric.rack`, without those that would hide later ones.
+    pub(super) fn kernel_cmdline(&self) -> String {
         self.joined(appendable)
     }
 
@@ -209,7 +209,7 @@ impl<'a> Checker<'a> {
                 }
             }
         }
-        base.kernel_args = all.kernel_line();
+        base.kernel_args = all.kernel_cmdline();
         base.image.clone_from(&all.image);
         base.system.clone_from(&all.system);
         for (name, system) in take(&mut written.systems) {

@@ -149,7 +149,7 @@ impl Configuration {
         self.list.devices.iter().map(|(name, address)| (name.as_str(), *address))
     }
 
-    /// Returns name and address of the device that `word` stands for: its name, address or hardware address.
+    /// Returns name and address of the device that `word` stands for: its name, address or MAC address.
     pub fn find_device(&self, word: &str) -> Option<(&str, Ipv4Addr)> {
         let by_mac = || self.reserved(word.parse::<ClientKey>().ok()?);
         let address = self.device(word).or_else(|| self.number_of(word.parse().ok()?)).or_else(by_mac)?;

@@ -7,7 +7,7 @@ use std::net::{Ipv4Addr, Ipv6Addr};
 
 use linux::mac::Mac;
 use model::families::Prefix;
-use model::kernel_line::value::mac_in_default_name;
+use model::kernel_cmdline::value::mac_in_default_name;
 use pxe::dhcp::Network;
 
 use super::{Configuration, names};
@@ -41,7 +41,7 @@ impl Directory {
             self.add_name(name);
             configuration.addresses_of(name).iter().for_each(|address| self.add_alias(address, name));
         }
-        configuration.by_hardware().for_each(|(card, name)| self.add_alias(&card, name));
+        configuration.by_hardware().for_each(|(nic, name)| self.add_alias(&nic, name));
         let domains =
             configuration.subnets().filter_map(|it| configuration.domain(Some(it.network.address())));
         self.domains.extend(domains.map(|domain| format!(".{}", domain.to_ascii_lowercase())));

@@ -1,6 +1,6 @@
 //! The files of a configuration on an operator's disk: one TOML file, or a folder with everything.
 //!
-//! Reading turns what people save into what is signed: clean text, the usual spelling of hardware addresses, and plain
+//! Reading turns what people save into what is signed: clean text, the usual spelling of MAC addresses, and plain
 //! file names. Lines keep their numbers. Nodes therefore need to know none of this, whatever their version.
 
 mod fields;
@@ -417,7 +417,7 @@ impl Reader {
             let usual = |text: &str| text.parse::<Mac>().ok().map(|mac| mac.to_string());
             let text = fields::rewrite(&text, &fields, |Field { kind, value, .. }| match kind {
                 Kind::Found(name) => signed.get(name).cloned(),
-                Kind::Card if !interfaces.contains(value) => usual(value),
+                Kind::Nic if !interfaces.contains(value) => usual(value),
                 // This form is kept in either case, so that the text changes only where it must.
                 Kind::Mac
                     if value.len() == 17 && value.bytes().skip(2).step_by(3).all(|byte| byte == b':') =>

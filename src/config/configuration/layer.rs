@@ -470,13 +470,13 @@ impl Shorthand for Unit {
 layered!(Mount: what kind options);
 layered!(Scratch: disks count kind mount directories options mode keep erase);
 
-/// A network interface. With only `ports` set, it is a physical network card.
+/// A network interface. With only `ports` set, it is a physical NIC.
 #[derive(Debug, Clone, Default, PartialEq, Deserialize)]
 #[serde(default, deny_unknown_fields, rename_all = "kebab-case")]
 pub struct Interface {
-    /// Network cards, or other interfaces.
+    /// NICs, or other interfaces.
     pub(crate) ports: Option<OneOrMany<PortName>>,
-    /// Whether the card gets the name of this entry.
+    /// Whether the NIC gets the name of this entry.
     pub(crate) rename: Option<bool>,
     /// The bonding mode.
     pub bond: Option<BondMode>,
@@ -518,7 +518,7 @@ impl Shorthand for Interface {
     const FORM: &'static str = "a table, like {ports = \"boot\", mtu = 9000}";
 }
 
-/// Ring buffer sizes of a network card, in packets.
+/// Ring buffer sizes of a NIC, in packets.
 #[derive(Debug, Clone, Default, PartialEq, Deserialize)]
 #[serde(default, deny_unknown_fields)]
 pub(crate) struct Rings {

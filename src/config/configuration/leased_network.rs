@@ -5,7 +5,7 @@
 
 use std::net::Ipv4Addr;
 
-use model::kernel_line::sets;
+use model::kernel_cmdline::sets;
 use pxe::dhcp::host::{Route, Terms, routes};
 use pxe::dhcp::packet::OptionCode;
 

@@ -66,7 +66,7 @@ pub enum LacpRate {
 /// The headers from which a bond chooses the port for a packet.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub enum HashPolicy {
-    /// Hardware addresses.
+    /// MAC addresses.
     #[serde(rename = "layer2")]
     Layer2,
     /// Hardware and IP addresses.

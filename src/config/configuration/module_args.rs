@@ -1,6 +1,6 @@
-//! Puts the parameters in `modules` on the kernel line.
+//! Puts the parameters in `modules` on the kernel command line.
 //!
-//! The first stage loads the drivers for network cards and disks before it has the configuration.
+//! The first stage loads the drivers for NICs and disks before it has the configuration.
 
 use std::collections::BTreeMap;
 
@@ -13,7 +13,7 @@ use super::system::Os;
 use super::words::{SHORT_KERNEL_ARGS, kernel_args};
 
 impl Configuration {
-    /// Returns all that the configuration adds to the kernel line of a node, or of unlisted machines: the parameters of
+    /// Returns all that the configuration adds to the kernel command line of a node, or of unlisted machines: the parameters of
     /// modules, then [`Configuration::kernel_args`].
     pub fn boot_args(&self, name: Option<&str>) -> String {
         let mut args: Vec<String> = self.module_args(name).into_values().collect();

@@ -185,7 +185,7 @@ impl<'a, 'b> Nodes<'a, 'b> {
         layers.chain(sections().map(|section| &section.layer)).for_each(|layer| own.override_with(layer));
         let mut whole = self.all.clone();
         whole.override_with(&own);
-        let kernel_args = whole.kernel_line();
+        let kernel_args = whole.kernel_cmdline();
         let length = whole.written_length();
         if length > MAX_KERNEL_ARGS {
             let why = format!(
@@ -270,11 +270,11 @@ impl<'a, 'b> Nodes<'a, 'b> {
         let at = written.as_ref().map_or(section.at.clone(), Spanned::span);
         let mut addresses = self.checker.list(&place, written, options::address).unwrap_or_default();
         // A UUID beside other identifiers needs no address of its own.
-        let cards = clients.iter().filter(|client| !matches!(client, ClientMatch::Machine(_))).count();
+        let nics = clients.iter().filter(|client| !matches!(client, ClientMatch::Machine(_))).count();
         if let [only] = addresses[..] {
-            addresses.resize(cards.max(1), only);
+            addresses.resize(nics.max(1), only);
         }
-        let clients = if cards == addresses.len() { cards } else { clients.len() };
+        let clients = if nics == addresses.len() { nics } else { clients.len() };
         // A node of a range may get its identifier later.
         if clients > 0
             && (addresses.len() > 1 && addresses.len() != clients || addresses.len() == 1 && clients > 1)

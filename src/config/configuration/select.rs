@@ -57,7 +57,7 @@ impl Configuration {
         self.group_sections.contains(name)
     }
 
-    /// Returns the machines that have a hardware address, a client identifier or a UUID.
+    /// Returns the machines that have a MAC address, a client identifier or a UUID.
     pub fn identified(&self) -> BTreeSet<&str> {
         self.list.reservations.machines().map(|(_, name)| name).collect()
     }
@@ -74,7 +74,7 @@ impl Configuration {
             .collect()
     }
 
-    /// Returns the machines that a client identifier or a UUID identifies, whatever their hardware address is.
+    /// Returns the machines that a client identifier or a UUID identifies, whatever their MAC address is.
     pub fn identified_without_mac(&self) -> BTreeSet<&str> {
         let others = self
             .list

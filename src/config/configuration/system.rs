@@ -88,7 +88,7 @@ pub struct System {
     pub http_ports: Vec<u16>,
     /// Whether to open them in the image's firewall.
     pub opens_ports: bool,
-    /// The program that `init=` names on the kernel line.
+    /// The program that `init=` names on the kernel command line.
     pub init: Option<String>,
     /// Whether the machine starts no init at all.
     pub lacks_init: bool,

@@ -4,7 +4,7 @@
 //! |---|---|
 //! | [`worker`] | the child process in which templates run, and its limits |
 //! | [`engine`] | compiling and rendering; the errors |
-//! | [`trial`] | trying one template for many machines |
+//! | [`test_render`] | trying one template for many machines |
 //! | [`outputs`] | hashing its output for many machines |
 //! | [`reach`] | the files that templates can read |
 //! | [`cluster`] | the data that the worker gets |
@@ -25,7 +25,7 @@ mod outputs;
 mod patterns;
 mod reach;
 mod source;
-mod trial;
+mod test_render;
 mod variables;
 pub(super) mod worker;
 
@@ -42,7 +42,7 @@ pub(crate) use cluster::Subject;
 use cluster::{Cluster, Distribution};
 pub(super) use outputs::Output;
 pub(super) use reach::{Reach, includes};
-pub(super) use trial::TestRendering;
+pub(super) use test_render::TestRendering;
 use worker::{Request, Worker};
 
 /// The limits of one rendering that depend on who renders. A node accepts all that an earlier version did.

@@ -61,7 +61,7 @@ pub(super) fn rack(text: &str) -> Result<String, String> {
     fabric::swarm::is_rack(text).then(|| text.to_owned()).ok_or_else(why)
 }
 
-/// Parses a hardware address.
+/// Parses a MAC address.
 pub(super) fn mac(text: &str) -> Result<ClientMatch, String> {
     if let Ok(Mac(address)) = text.parse() {
         return Ok(ClientMatch::Hardware(ClientKey::ethernet(address)));
@@ -313,7 +313,7 @@ word!(
     }
 );
 word!(
-    /// A network card: `boot` for the boot interface, a PCI address, or a hardware address. Or the name of
+    /// A NIC: `boot` for the boot interface, a PCI address, or a MAC address. Or the name of
     /// another interface.
     PortName,
     |text| {

@@ -22,7 +22,7 @@ pub(super) enum Kind {
     Options,
     /// Only the fields.
     Hosts,
-    /// A hardware address, and a name or an IP address.
+    /// A MAC address, and a name or an IP address.
     Ethers,
 }
 
@@ -271,7 +271,7 @@ impl Reader<'_, '_> {
 #[derive(Debug, PartialEq, Eq)]
 enum Field<'a> {
     Mac(&'a str),
-    /// A hardware address with `*`, or of another kind of network.
+    /// A MAC address with `*`, or of another kind of network.
     Pattern,
     Id(Vec<u8>),
     Address(&'a str),

@@ -88,7 +88,7 @@ pub(super) fn one_or_many(texts: &[String]) -> String {
 pub(super) struct Listed {
     pub(super) line: usize,
     pub(super) name: String,
-    /// Its cards, which share the address.
+    /// Its NICs, which share the address.
     pub(super) macs: Vec<String>,
     pub(super) address: String,
     pub(super) groups: Vec<String>,
@@ -306,8 +306,8 @@ impl Draft {
                 Some(("name", name.to_lowercase())),
                 address.map(|address| ("address", address.to_string())),
             ];
-            let cards = macs.iter().map(|mac| ("mac", mac.to_string()));
-            keys.into_iter().flatten().chain(cards).for_each(|key| users.entry(key).or_default().push(index));
+            let nics = macs.iter().map(|mac| ("mac", mac.to_string()));
+            keys.into_iter().flatten().chain(nics).for_each(|key| users.entry(key).or_default().push(index));
         }
         let mut removed = HashSet::new();
         for ((field, value), indexes) in users.into_iter().filter(|(_, indexes)| indexes.len() > 1) {
@@ -368,7 +368,7 @@ impl Draft {
         }
     }
 
-    /// Returns the section that lists the machines without a hardware address. Only a range may lack it.
+    /// Returns the section that lists the machines without a MAC address. Only a range may lack it.
     fn unidentified(&mut self) -> Option<Section> {
         let without: Vec<&Machine> =
             self.machines.iter().filter(|machine| !machine.is_identified()).collect();

@@ -1,6 +1,6 @@
 //! Turns the hosts of a DHCP server or an inventory into machines.
 //!
-//! Such a file has one host for each card, so several may be one machine, and a BMC is a host like any other.
+//! Such a file has one host for each NIC, so several may be one machine, and a BMC is a host like any other.
 
 use std::collections::{BTreeMap, BTreeSet, HashMap, HashSet};
 use std::net::Ipv4Addr;
@@ -12,12 +12,12 @@ use model::encoding::is_damaged;
 use super::draft::{Draft, Entry, Listed, Remarks};
 use super::list::{self, Column, is_bmc};
 
-/// How the names of cards begin, as in `n1-eth0`.
-const CARDS: [&str; 7] = ["eth", "en", "em", "nic", "lan", "port", "bond"];
-/// Why the client identifier of a host with a hardware address is left out.
+/// How the names of NICs begin, as in `n1-eth0`.
+const NICS: [&str; 7] = ["eth", "en", "em", "nic", "lan", "port", "bond"];
+/// Why the client identifier of a host with a MAC address is left out.
 const SECOND_IDENTIFIER: &str = "the MAC address identifies the machine";
 
-/// Identifies `host` by a client identifier, unless it has a hardware address.
+/// Identifies `host` by a client identifier, unless it has a MAC address.
 pub(super) fn add_client_id(host: &mut Listed, id: &[u8], remarks: &mut Remarks) {
     if !host.macs.is_empty() {
         return remarks.note(host.line, "client identifier", &host.name, SECOND_IDENTIFIER);
@@ -56,7 +56,7 @@ pub(super) fn add(mut hosts: Vec<Listed>, subnet: Ipv4Net, bmc_user: Option<&str
     }
     let remarks = &mut draft.remarks;
     remove_other_networks(&mut hosts, subnet, remarks);
-    name_cards_alike(&mut hosts, remarks);
+    name_nics_alike(&mut hosts, remarks);
     let mut machines = join(hosts);
     add_bmcs(&mut machines, bmc_user, remarks);
     for mut machine in machines {
@@ -85,12 +85,12 @@ fn short(name: &str) -> &str {
     name.split('.').next().unwrap_or(name)
 }
 
-/// Returns the hardware addresses and the name of a host, as far as it has them.
+/// Returns the MAC addresses and the name of a host, as far as it has them.
 fn identifiers(host: &Listed) -> Vec<String> {
     host.macs.iter().chain([&host.name]).filter(|key| !key.is_empty()).cloned().collect()
 }
 
-/// Removes the hosts outside of `subnet` whose name or card has an address inside it too.
+/// Removes the hosts outside of `subnet` whose name or NIC has an address inside it too.
 fn remove_other_networks(hosts: &mut Vec<Listed>, subnet: Ipv4Net, remarks: &mut Remarks) {
     let inside: HashSet<String> =
         hosts.iter().filter(|host| is_inside(&host.address, subnet)).flat_map(identifiers).collect();
@@ -106,25 +106,25 @@ fn remove_other_networks(hosts: &mut Vec<Listed>, subnet: Ipv4Net, remarks: &mut
 }
 
 /// Returns `n1` for `n1-eth0`, and other names as they are.
-fn without_card(name: &str) -> &str {
-    let is_card =
-        |word: &str| CARDS.iter().any(|card| word.starts_with(card)) && word.ends_with(char::is_numeric);
+fn without_nic(name: &str) -> &str {
+    let is_nic =
+        |word: &str| NICS.iter().any(|nic| word.starts_with(nic)) && word.ends_with(char::is_numeric);
     short(name)
         .rsplit_once(['-', '_'])
-        .filter(|(_, card)| is_card(card))
+        .filter(|(_, nic)| is_nic(nic))
         .map_or(short(name), |(machine, _)| machine)
 }
 
 /// Gives hosts like `n1-eth0` and `n1-eth1` the name `n1`, if they have the same address.
-fn name_cards_alike(hosts: &mut [Listed], remarks: &mut Remarks) {
-    let key = |host: &Listed| (host.address.clone(), without_card(&host.name).to_owned());
+fn name_nics_alike(hosts: &mut [Listed], remarks: &mut Remarks) {
+    let key = |host: &Listed| (host.address.clone(), without_nic(&host.name).to_owned());
     let mut names = BTreeMap::<_, BTreeSet<String>>::new();
     for host in hosts.iter().filter(|host| !host.address.is_empty()) {
         names.entry(key(host)).or_default().insert(short(&host.name).to_owned());
     }
     for host in hosts {
         if names.get(&key(host)).is_some_and(|names| names.len() > 1) {
-            let machine = without_card(&host.name).to_owned();
+            let machine = without_nic(&host.name).to_owned();
             if machine != short(&host.name) {
                 let why = "another NIC has its address, so they are one machine, without the NIC in its name";
                 remarks.note(host.line, "name", &host.name, why);
@@ -134,7 +134,7 @@ fn name_cards_alike(hosts: &mut [Listed], remarks: &mut Remarks) {
     }
 }
 
-/// Joins the hosts that have a name or a card in common, unless their names or addresses differ.
+/// Joins the hosts that have a name or a NIC in common, unless their names or addresses differ.
 fn join(hosts: Vec<Listed>) -> Vec<Listed> {
     let agree = |a: &str, b: &str| a.is_empty() || b.is_empty() || a == b;
     let has_id = |host: &Listed| host.has("client-id");

@@ -91,7 +91,7 @@ pub(super) fn read_address(text: &str) -> Result<(Option<Ipv4Addr>, Option<u8>),
 
 /// Splits kernel arguments as the kernel does, and also at the other kinds of space that spreadsheets have.
 pub(super) fn kernel_words(text: &str) -> Vec<String> {
-    model::kernel_line::words(&text.replace(char::is_whitespace, " ")).map(str::to_owned).collect()
+    model::kernel_cmdline::words(&text.replace(char::is_whitespace, " ")).map(str::to_owned).collect()
 }
 
 /// Returns the entry for kernel arguments, without those that may be secrets.
@@ -148,7 +148,7 @@ pub(super) fn bmc_address(
     Some(if has_user { entry } else { entry.commented() })
 }
 
-/// Returns the entry for the hardware address of a BMC.
+/// Returns the entry for the MAC address of a BMC.
 pub(super) fn bmc_mac(mac: &str, line: usize, owner: &str, remarks: &mut Remarks) -> Option<Entry> {
     let mac = read_mac(mac).map_err(|why| remarks.error(line, "bmc.mac", owner, &why)).ok()??;
     Some(Entry::text("bmc.mac", &mac.to_string(), line))

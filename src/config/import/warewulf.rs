@@ -104,7 +104,9 @@ impl Layer {
                 ["ipmi", "netmask" | "gateway" | "write"] => {
                     (2, "bootfabric does not change a BMC's own settings")
                 }
-                ["ipmi", ..] => (2, "bootfabric talks IPMI 2.0 or Redfish to BMCs: see docs/06-operations/08-power.md"),
+                ["ipmi", ..] => {
+                    (2, "bootfabric talks IPMI 2.0 or Redfish to BMCs: see docs/06-operations/08-power.md")
+                }
                 ["system overlay" | "runtime overlay"] => (1, "use `files`, `users` and `units` instead"),
                 ["kernel", ..] => (2, "the kernel is a part of the image"),
                 ["disks" | "filesystems", ..] => (1, "use `scratch`, `mounts` and `swap` instead"),

@@ -19,7 +19,7 @@ pub struct Attempts {
     lasting: Duration,
     pause: Duration,
     rows: Vec<Row>,
-    /// The last index of each card.
+    /// The last index of each NIC.
     indexes: HashMap<String, u32>,
 }
 
@@ -45,15 +45,15 @@ impl Attempts {
         Self { lasting, pause, rows: Vec::new(), indexes: HashMap::new() }
     }
 
-    /// Returns the cards of `links` that are new since the last call. A new card is a new start for all steps.
+    /// Returns the NICs of `links` that are new since the last call. A new NIC is a new start for all steps.
     pub fn returned(&mut self, links: &Links, observed: &Observed) -> BTreeSet<String> {
         let mut returned = BTreeSet::new();
         for (name, seen) in observed.locate(links) {
-            let is_card = links.get(name).is_some_and(|link| link.kind == Kind::Port);
+            let is_nic = links.get(name).is_some_and(|link| link.kind == Kind::Port);
             match self.indexes.insert(name.clone(), seen.index) {
-                Some(index) if is_card && index != seen.index => self.forget(),
-                // The card may have returned while no node ran.
-                None if is_card && !seen.is_up => {}
+                Some(index) if is_nic && index != seen.index => self.forget(),
+                // The NIC may have returned while no node ran.
+                None if is_nic && !seen.is_up => {}
                 _ => continue,
             }
             returned.insert(name.clone());
@@ -121,7 +121,7 @@ pub fn interface(step: &Step) -> Option<&String> {
         | Step::Down(name)
         | Step::AddAddress(name, _)
         | Step::AddSubnetRoute(name, _)
-        | Step::SetHardwareAddress(name, _)
+        | Step::SetMacAddress(name, _)
         | Step::AddRoute(name, _) => Some(name),
     }
 }
@@ -132,7 +132,7 @@ pub fn setting(step: &Step) -> String {
         Step::Rename { to, .. } => format!("the name {to}"),
         Step::Create(name, _) => format!("the interface {name}"),
         Step::Join { port, master } => format!("the port {port} of {master}"),
-        Step::SetHardwareAddress(name, _) => format!("the MAC address of {name}"),
+        Step::SetMacAddress(name, _) => format!("the MAC address of {name}"),
         Step::SetMode(name, _) => format!("the mode of {name}"),
         Step::SetMtu(name, mtu) => format!("the MTU {mtu} of {name}"),
         Step::Tune(name, _) => format!("the rings and offloads of {name}"),

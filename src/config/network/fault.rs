@@ -163,8 +163,7 @@ impl NetworkFault {
 
     /// Says what to do on that computer, as sentences.
     pub fn remedy(&self) -> String {
-        const OTHER_SUBNET: &str =
-            "the fabric to another subnet with `bootfabric config set --subnet` (docs/04-networking/02-addresses.md)";
+        const OTHER_SUBNET: &str = "the fabric to another subnet with `bootfabric config set --subnet` (docs/04-networking/04-racks.md)";
         let name = plain(&self.interface);
         match &self.problem {
             Problem::Gone => "Plug the adapter in again, or load its driver.".to_owned(),

@@ -36,7 +36,7 @@ pub struct Link {
     pub routes: BTreeSet<Route>,
     /// The routing rules for its addresses.
     pub rules: BTreeSet<Rule>,
-    /// The properties to set on its card.
+    /// The properties to set on its NIC.
     pub tuning: Tuning,
     /// The values of the properties in `tuning` before they were changed.
     #[serde(default)]
@@ -46,9 +46,9 @@ pub struct Link {
     pub mode: Option<InfinibandMode>,
     /// Whether the image's own network manager gets its address by DHCP.
     pub dhcp: bool,
-    /// The permanent hardware address of a card, by which it is recognised under another name.
-    #[serde(default)]
-    pub card: Option<String>,
+    /// The permanent MAC address of a NIC, by which it is recognised under another name.
+    #[serde(default, rename = "card")]
+    pub nic: Option<String>,
     /// Its entry in the configuration.
     #[serde(default)]
     pub entry: Option<String>,
@@ -57,13 +57,13 @@ pub struct Link {
 /// The type of an interface.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Kind {
-    /// A physical network card, which is never created or deleted.
+    /// A physical NIC, which is never created or deleted.
     Port,
     /// Several ports as one.
     Bond {
         /// How it uses its ports.
         mode: BondMode,
-        /// Its hardware address, if it is not that of its first port.
+        /// Its MAC address, if it is not that of its first port.
         mac: Option<Mac>,
         /// The options of that mode.
         #[serde(default)]
@@ -71,7 +71,7 @@ pub enum Kind {
     },
     /// A switch between its ports.
     Bridge {
-        /// Its hardware address, if it is not that of its first port.
+        /// Its MAC address, if it is not that of its first port.
         mac: Option<Mac>,
     },
     /// A tagged network.
@@ -140,7 +140,7 @@ pub struct Rule {
     pub table: u32,
 }
 
-/// Properties of a network card (ethtool(8)).
+/// Properties of a NIC (ethtool(8)).
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Tuning {
     /// The size of the receive ring.
@@ -164,7 +164,7 @@ impl Tuning {
 }
 
 impl Link {
-    /// A network card without addresses.
+    /// A NIC without addresses.
     pub fn port() -> Self {
         Self::new(Kind::Port)
     }
@@ -181,7 +181,7 @@ impl Link {
             original: Tuning::default(),
             mode: None,
             dhcp: false,
-            card: None,
+            nic: None,
             entry: None,
         }
     }
@@ -190,11 +190,11 @@ impl Link {
 /// A request to the kernel. Those that remove something succeed if it is not there.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Step {
-    /// Gives a card another name. The card may be down afterwards.
+    /// Gives a NIC another name. The NIC may be down afterwards.
     Rename {
-        /// The card's present name.
+        /// The NIC's present name.
         from: String,
-        /// The card's new name.
+        /// The NIC's new name.
         to: String,
     },
     /// Removes a routing rule.
@@ -203,7 +203,7 @@ pub enum Step {
     RemoveRoute(String, Route),
     /// Removes an address from an interface.
     RemoveAddress(String, IpNet),
-    /// Removes the IPv4 addresses that somebody else gave a card.
+    /// Removes the IPv4 addresses that somebody else gave a NIC.
     Clear(String),
     /// Takes a port out of its bond or bridge.
     Release(String),
@@ -222,7 +222,7 @@ pub enum Step {
     SetMode(String, InfinibandMode),
     /// Sets the MTU of an interface.
     SetMtu(String, u32),
-    /// Sets ring sizes and offloads of a card.
+    /// Sets ring sizes and offloads of a NIC.
     Tune(String, Tuning),
     /// Brings an interface up.
     Up(String),
@@ -236,8 +236,8 @@ pub enum Step {
     AddRoute(String, Route),
     /// Adds a routing rule.
     AddRule(Rule),
-    /// Sets the hardware address of a bond.
-    SetHardwareAddress(String, Mac),
+    /// Sets the MAC address of a bond.
+    SetMacAddress(String, Mac),
 }
 
 /// Whether two interfaces have addresses in one subnet. The kernel then answers ARP for both on either.

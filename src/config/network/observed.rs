@@ -18,12 +18,12 @@ pub struct Observed {
 /// An interface as the kernel has it.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Seen {
-    /// Its index. A card gets a new one when its driver is loaded again.
+    /// Its index. A NIC gets a new one when its driver is loaded again.
     pub index: u32,
     /// Its name.
     pub name: String,
-    /// The permanent hardware address, if it is a card.
-    pub card: Option<String>,
+    /// The permanent MAC address, if it is a NIC.
+    pub nic: Option<String>,
     /// Whether it is set up.
     pub is_up: bool,
     /// Whether it has a carrier.
@@ -66,32 +66,31 @@ impl Observed {
         self.interfaces.iter().find(|seen| seen.master.is_none() && has_address(seen))
     }
 
-    /// Finds those of the `links` that exist. A card may have another name.
+    /// Finds those of the `links` that exist. A NIC may have another name.
     pub fn locate<'a>(&self, links: &'a Links) -> BTreeMap<&'a String, &Seen> {
         let mut found = BTreeMap::new();
         for (name, link) in links {
             let named = self.named(name);
-            let same: Vec<&Seen> = self.interfaces.iter().filter(|seen| seen.card == link.card).collect();
+            let same: Vec<&Seen> = self.interfaces.iter().filter(|seen| seen.nic == link.nic).collect();
             let is_other =
-                |seen: &Seen| links.values().any(|other| other.card.is_some() && other.card == seen.card);
+                |seen: &Seen| links.values().any(|other| other.nic.is_some() && other.nic == seen.nic);
             let seen = match same.as_slice() {
-                _ if link.card.is_none() => named,
+                _ if link.nic.is_none() => named,
                 [only] => Some(*only),
-                // A virtual card has no permanent address, and somebody may have changed the one that it has.
+                // A virtual NIC has no permanent address, and somebody may have changed the one that it has.
                 [] => named.filter(|seen| seen.is_up && !is_other(seen)),
-                _ => named.filter(|seen| seen.card == link.card),
+                _ => named.filter(|seen| seen.nic == link.nic),
             };
             found.extend(seen.map(|seen| (name, seen)));
         }
         found
     }
 
-    /// Records in `links` which card has each name, unless that is known.
+    /// Records in `links` which NIC has each name, unless that is known.
     pub fn identify(&self, links: &mut Links) {
-        for (name, link) in
-            links.iter_mut().filter(|(_, link)| link.kind == Kind::Port && link.card.is_none())
+        for (name, link) in links.iter_mut().filter(|(_, link)| link.kind == Kind::Port && link.nic.is_none())
         {
-            link.card = self.named(name).and_then(|seen| seen.card.clone());
+            link.nic = self.named(name).and_then(|seen| seen.nic.clone());
         }
     }
 

@@ -7,8 +7,8 @@ use std::collections::{BTreeMap, BTreeSet, HashSet};
 use ipnet::{IpNet, Ipv4Net};
 
 use super::Base;
-use super::cards::{misnamed, rename_steps};
 use super::links::{ETHERNET_MTU, Kind, Link, Links, MAIN_TABLE, Route, Step, Tuning, order, steps};
+use super::nics::{misnamed, rename_steps};
 use super::observed::{Observed, Seen};
 
 const GONE: &str = "the NIC is gone: load its driver again, or take it back from a container";
@@ -22,7 +22,7 @@ pub struct NetworkRepair {
     pub problems: Vec<(String, String)>,
 }
 
-/// Compares `links` with the kernel. The cards that have `returned` also get the settings that [`Observed`] lacks.
+/// Compares `links` with the kernel. The NICs that have `returned` also get the settings that [`Observed`] lacks.
 pub fn repair(base: &Base, links: &Links, observed: &Observed, returned: &BTreeSet<String>) -> NetworkRepair {
     let (renames, _) = misnamed(links, observed);
     let comparison = Comparison { base, links, observed, found: observed.locate(links) };
@@ -102,13 +102,13 @@ impl Comparison<'_> {
         has
     }
 
-    /// Returns the step that gives a bond its hardware address before its ports return. Linux forgets it with the last port.
+    /// Returns the step that gives a bond its MAC address before its ports return. Linux forgets it with the last port.
     fn lost_address(&self, name: &String, link: &Link, bond: &Seen) -> Option<Step> {
         let Kind::Bond { mac: Some(mac), .. } = link.kind else { return None };
         let is_empty = self.observed.interfaces.iter().all(|port| port.master != Some(bond.index));
         let mut ports = self.links.iter().filter(|(_, port)| port.master.as_ref() == Some(name));
         let gets_port = ports.any(|(port, _)| self.found.contains_key(port));
-        (is_empty && gets_port).then(|| Step::SetHardwareAddress(name.clone(), mac))
+        (is_empty && gets_port).then(|| Step::SetMacAddress(name.clone(), mac))
     }
 
     /// Returns the steps that take from a port the addresses that another program has moved to its bridge.

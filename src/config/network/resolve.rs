@@ -25,7 +25,7 @@ pub struct Mistake {
 }
 
 impl Mistake {
-    /// Returns the name of the entry, if it only waits for a card.
+    /// Returns the name of the entry, if it only waits for a NIC.
     pub fn awaited(&self) -> Option<&str> {
         self.why.starts_with(&retrying(String::new())).then_some(&self.name)
     }
@@ -39,7 +39,7 @@ impl std::fmt::Display for Mistake {
 
 /// Returns the interfaces that `wanted` describes, and the errors. Invalid interfaces are left out.
 ///
-/// `find` returns the name of the card that `pci:…` or a hardware address stands for.
+/// `find` returns the name of the NIC that `pci:…` or a MAC address stands for.
 pub fn resolve(
     wanted: &Interfaces,
     base: &Base,
@@ -60,8 +60,8 @@ pub fn resolve(
     }
 }
 
-/// Explains that `name` is neither a card nor an interface of the configuration.
-pub(crate) fn not_a_card(name: &str) -> String {
+/// Explains that `name` is neither a NIC nor an interface of the configuration.
+pub(crate) fn not_a_nic(name: &str) -> String {
     format!(
         "`{name}` names no NIC, because the kernel's names can change with each boot: write \"boot\", a PCI address \
          like \"pci:0000:3b:00.1\" (`lspci -D`), a MAC address, or the name of another entry of `network`"
@@ -105,14 +105,14 @@ impl<F: Fn(&str) -> Result<String, String>> Resolver<'_, F> {
         Ok(self.links)
     }
 
-    /// Whether an entry with an `mtu` shares a card with the machine's address. The lease's MTU then does not count.
+    /// Whether an entry with an `mtu` shares a NIC with the machine's address. The lease's MTU then does not count.
     fn sets_boot_mtu(&self) -> bool {
         let stack = self.base.stack(&self.links);
         let mut with_mtu = self.wanted.iter().filter(|(_, interface)| interface.mtu.is_some());
         with_mtu.any(|(name, _)| self.kernel_name(name).is_ok_and(|name| stack.contains(&name)))
     }
 
-    /// Returns the name that an interface has in the kernel. [`super::cards`] renames cards afterwards.
+    /// Returns the name that an interface has in the kernel. [`super::nics`] renames NICs afterwards.
     fn kernel_name(&self, name: &str) -> Result<String, String> {
         let Some(interface) = self.wanted.get(name) else {
             return if name == BOOT { Ok(self.base.port.clone()) } else { (self.find)(name) };
@@ -126,7 +126,7 @@ impl<F: Fn(&str) -> Result<String, String>> Resolver<'_, F> {
         }
         match interface.ports.as_ref().map(|ports| ports.0.as_slice()) {
             Some([port]) if !self.wanted.contains_key(&port.0) => self.kernel_name(port),
-            Some([port]) if port.0 == name => Err(not_a_card(name)),
+            Some([port]) if port.0 == name => Err(not_a_nic(name)),
             Some([_]) => Err("its port is already an interface: specify this interface's type".into()),
             Some([_, _, ..]) => Err("several ports need `bond` or `bridge`".into()),
             _ => Err("set `ports`, or `on` and `vlan`".into()),
@@ -299,7 +299,7 @@ impl<F: Fn(&str) -> Result<String, String>> Resolver<'_, F> {
     }
 
     /// Assigns the machine's fabric address to the interface that lists it, else to the topmost bond or bridge above
-    /// the boot card, else to that card, or to the boot VLAN on either.
+    /// the boot NIC, else to that NIC, or to the boot VLAN on either.
     fn assign_fabric_address(&mut self) -> Result<(), Mistake> {
         let address: IpNet = self.base.address.into();
         let is_named = |link: &Link| link.addresses.iter().any(|own| own.addr() == address.addr());
@@ -330,8 +330,7 @@ mod tests {
     fn a_boot_vlan_moves_onto_the_bond_of_its_card() {
         let base = Base { vlan: Some(100), ..base() };
         let with_address = |text: &str| {
-            let (links, mistakes) =
-                resolve(&toml::from_str(text).unwrap(), &base, |card| Ok(card.to_owned()));
+            let (links, mistakes) = resolve(&toml::from_str(text).unwrap(), &base, |nic| Ok(nic.to_owned()));
             assert_eq!(mistakes, []);
             let (name, link) =
                 links.into_iter().find(|(_, link)| link.addresses.contains(&base.address.into())).unwrap();
@@ -481,9 +480,9 @@ mod tests {
         assert_eq!(addresses(&next, "eth0"), ["172.20.8.9/16"]);
         assert_eq!(next["eth0"].routes, [route("0.0.0.0/0", "172.20.0.1"), routes[0].clone()].into());
         assert_eq!(base().replacing(&leased, &next, "eth0", &[].into()), links);
-        let (with_card, _) = read("storage = {ports = 'pci:0000:3b:00.1', address = '10.2.0.9/16'}");
+        let (with_nic, _) = read("storage = {ports = 'pci:0000:3b:00.1', address = '10.2.0.9/16'}");
         assert_eq!(
-            leased.replacing(&base(), &with_card, "eth0", &[].into())["eth0"].routes,
+            leased.replacing(&base(), &with_nic, "eth0", &[].into())["eth0"].routes,
             next["eth0"].routes
         );
         let configured = &next["eth0"].routes;

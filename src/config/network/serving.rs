@@ -92,7 +92,7 @@ pub fn conflict(added: &[IpNet], seen: &Seen, observed: &Observed) -> Option<Pro
 
 /// Finds the interface to serve on. Another program may have moved the address to a bridge, or renamed the NIC.
 fn locate<'a>(needs: &Needs, observed: &'a Observed) -> Option<&'a Seen> {
-    let is_same_nic = |seen: &&Seen| needs.nic.is_some() && seen.card == needs.nic;
+    let is_same_nic = |seen: &&Seen| needs.nic.is_some() && seen.nic == needs.nic;
     let named = observed.named(&needs.interface).or_else(|| observed.interfaces.iter().find(is_same_nic));
     if named.is_some_and(|seen| seen.master.is_none()) {
         return named;

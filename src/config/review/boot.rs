@@ -9,7 +9,7 @@ use std::borrow::Borrow;
 use std::path::Path;
 
 use fabric::trust::Arch;
-use model::kernel_line::{self, Parsed, init_of};
+use model::kernel_cmdline::{self, Parsed, init_of};
 
 use super::image::Script;
 use crate::configuration::Configuration;
@@ -59,7 +59,7 @@ impl ImageLine {
             arch,
             length: arguments.len(),
             names_init: init_of(arguments).is_some_and(|init| !INITS.contains(&init.as_str())),
-            names_target: kernel_line::sets(arguments, "systemd.unit"),
+            names_target: kernel_cmdline::sets(arguments, "systemd.unit"),
         }
     }
 }
@@ -135,12 +135,12 @@ impl<'a> BootSettings<'a> {
         }
         let mut masks: Vec<(Place, &str)> =
             self.masks.iter().map(|(path, target)| (Place::Field(path.clone()), *target)).collect();
-        for name in kernel_line::values(self.arguments, "systemd.mask") {
+        for name in kernel_cmdline::values(self.arguments, "systemd.mask") {
             let masked = TARGETS.iter().find(|(target, _)| *target == name);
             masks.extend(masked.map(|(target, _)| (Place::Argument("systemd.mask="), *target)));
         }
         // Another target may need none of them.
-        let names_target = image.names_target || kernel_line::sets(self.arguments, "systemd.unit");
+        let names_target = image.names_target || kernel_cmdline::sets(self.arguments, "systemd.unit");
         if !masks.is_empty() && !names_target && has_program("systemd") {
             for (place, target) in masks {
                 let why = format!(
@@ -162,7 +162,7 @@ impl<'a> BootSettings<'a> {
             found.push((Place::Argument("init="), why));
         }
         // The kernel runs that file of the initramfs. Without it, the kernel finds no root, and panics (`init/main.c`).
-        if let Some(program) = kernel_line::values(self.arguments, "rdinit").last()
+        if let Some(program) = kernel_cmdline::values(self.arguments, "rdinit").last()
             && Path::new("/").join(&program) != Path::new("/init")
         {
             let why = format!(

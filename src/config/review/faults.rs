@@ -335,7 +335,7 @@ fn of_network(layer: &SystemLayer, interfaces: &Interfaces) -> Vec<(String, Rema
         remarks.push((path, Remark::Note(why)));
     }
     for (name, _) in present(&layer.sysctl) {
-        remarks.extend(sysctl::check_card(name, interfaces).map(|remark| (field("sysctl", name), remark)));
+        remarks.extend(sysctl::check_nic(name, interfaces).map(|remark| (field("sysctl", name), remark)));
     }
     remarks
 }

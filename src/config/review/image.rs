@@ -8,7 +8,7 @@ use std::rc::Rc;
 use std::sync::Arc;
 
 use fabric::trust::Arch;
-use model::kernel_line::init_of;
+use model::kernel_cmdline::init_of;
 
 use super::boot::{BootSettings, ImageLine, Place};
 use super::machines::Trials;
@@ -179,9 +179,9 @@ fn of_network(image: &dyn Image, interfaces: &Interfaces) -> ImageFindings {
         for (module, _) in kinds.iter().filter(|(_, is_needed)| *is_needed) {
             verdict.needs_module(field("network", name), module, image.module(module));
         }
-        let is_card = interface.on.is_none() && kinds.iter().all(|(_, is)| !is);
+        let is_nic = interface.on.is_none() && kinds.iter().all(|(_, is)| !is);
         let has_manager =
-            image.has_program("systemd-networkd") || is_card && image.has_program("NetworkManager");
+            image.has_program("systemd-networkd") || is_nic && image.has_program("NetworkManager");
         if interface.address.iter().any(|all| all.0.contains(&InterfaceAddress::Dhcp)) && !has_manager {
             let why = "\"dhcp\" needs systemd-networkd, or NetworkManager for a NIC: add it to the image";
             // The image's own settings may start another client.

@@ -17,18 +17,18 @@ pub(super) struct Network<'a> {
     pub(super) interfaces: &'a Interfaces,
 }
 
-/// Whether a card is named by a GUID or by an address of 20 bytes.
-fn is_address(card: &str) -> bool {
-    matches!(card.split(':').count(), 8 | 20)
+/// Whether a NIC is named by a GUID or by an address of 20 bytes.
+fn is_address(nic: &str) -> bool {
+    matches!(nic.split(':').count(), 8 | 20)
 }
 
 /// Whether an entry shows by itself that it is on InfiniBand. A PCI address does not.
 fn has_sign(interface: &Interface) -> bool {
-    let mut cards = interface.ports.iter().flat_map(|ports| &ports.0).chain(&interface.on);
+    let mut nics = interface.ports.iter().flat_map(|ports| &ports.0).chain(&interface.on);
     interface.mode.is_some()
         || interface.pkey.is_some()
         || interface.mtu.is_some_and(|mtu| mtu.0 == CONNECTED_MTU)
-        || cards.any(|card| is_address(card))
+        || nics.any(|nic| is_address(nic))
 }
 
 impl Network<'_> {

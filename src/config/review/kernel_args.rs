@@ -2,7 +2,7 @@
 
 use fabric::trust::ConfigurationFiles;
 use model::identity::KeepIdentity;
-use model::kernel_line::Parsed;
+use model::kernel_cmdline::Parsed;
 use model::line_end::check_end;
 
 use super::Remark;
@@ -18,7 +18,7 @@ const EARLY_PHASES: [&str; 9] =
 /// An image that is signed for Secure Boot.
 #[derive(Debug, Clone)]
 pub struct Signed {
-    /// The kernel line with which firmware starts it.
+    /// The kernel command line with which firmware starts it.
     pub line: String,
     /// Whether the fabric is private.
     pub is_private: bool,

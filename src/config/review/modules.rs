@@ -2,7 +2,7 @@
 
 use linux::module_index::ModuleName;
 use linux::module_index::rules::parameters;
-use model::kernel_line;
+use model::kernel_cmdline;
 
 /// The kernel arguments that keep modules from loading.
 const BLACKLISTS: [&str; 3] = ["modprobe.blacklist", "module_blacklist", "rd.driver.blacklist"];
@@ -41,7 +41,7 @@ pub(super) fn check_blacklists(kernel_args: &str) -> Result<(), String> {
 /// Checks the `options` of a module that is built into the kernel, which reads them only from its `line`.
 pub(super) fn check_built_in(name: &str, options: &str, line: &str) -> Result<(), String> {
     let key = |word: &str| word.split('=').next().unwrap_or(word).replace('-', "_");
-    let of_line = kernel_line::module_parameters(line, name);
+    let of_line = kernel_cmdline::module_parameters(line, name);
     match parameters(options).find(|word| !parameters(&of_line).any(|given| key(given) == key(word))) {
         Some(word) => Err(format!("it is built into the kernel: write {name}.{word} in kernel-args")),
         None => Ok(()),
@@ -49,7 +49,7 @@ pub(super) fn check_built_in(name: &str, options: &str, line: &str) -> Result<()
 }
 
 fn blacklists(kernel_args: &str) -> impl Iterator<Item = String> {
-    BLACKLISTS.into_iter().flat_map(move |key| kernel_line::values(kernel_args, key))
+    BLACKLISTS.into_iter().flat_map(move |key| kernel_cmdline::values(kernel_args, key))
 }
 
 #[cfg(test)]

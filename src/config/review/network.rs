@@ -17,7 +17,7 @@ use crate::configuration::words::InterfaceAddress;
 use crate::configuration::{Configuration, Problem};
 use crate::network::Base;
 use crate::network::links::{Link, Links, is_local, share_subnet};
-use crate::network::resolve::{Mistake, not_a_card, resolve};
+use crate::network::resolve::{Mistake, not_a_nic, resolve};
 
 /// Returns the interfaces of a machine, without merging the rest of its layers.
 fn merged(configuration: &Configuration, machine: Option<&str>) -> Interfaces {
@@ -123,7 +123,7 @@ impl Configuration {
     }
 }
 
-/// Resolves the network of a machine with this `address`, assuming that all its cards exist.
+/// Resolves the network of a machine with this `address`, assuming that all its NICs exist.
 fn try_network(address: Ipv4Net, families: Families, wanted: &Interfaces) -> Vec<Mistake> {
     let base = Base {
         mtu: None,
@@ -135,7 +135,7 @@ fn try_network(address: Ipv4Net, families: Families, wanted: &Interfaces) -> Vec
         gateway: None,
         routes: [].into(),
     };
-    let find = |card: &str| if card.contains(':') { Ok(card.to_owned()) } else { Err(not_a_card(card)) };
+    let find = |nic: &str| if nic.contains(':') { Ok(nic.to_owned()) } else { Err(not_a_nic(nic)) };
     let (links, mut mistakes) = resolve(wanted, &base, find);
     mistakes.extend(conflicts(&base, &links));
     mistakes.extend(wrong_routers(&links));

@@ -47,21 +47,21 @@ pub(super) fn check(name: &str) -> Option<Remark> {
 }
 
 /// Finds a parameter that names a NIC by its entry in `network`. Without `rename`, a NIC keeps the kernel's name.
-pub(super) fn check_card(name: &str, interfaces: &Interfaces) -> Option<Remark> {
+pub(super) fn check_nic(name: &str, interfaces: &Interfaces) -> Option<Remark> {
     let (_, parts) = split(name);
-    let card = interface(&parts).first()?.replace('/', ".");
-    let entry = interfaces.get(&card);
+    let nic = interface(&parts).first()?.replace('/', ".");
+    let entry = interfaces.get(&nic);
     if entry.is_some_and(|entry| entry.rename == Some(true)) {
         return None;
     }
-    let is_card = card == "boot"
+    let is_nic = nic == "boot"
         || entry
             .is_some_and(|entry| entry.ports.is_some() && entry.bond.is_none() && entry.bridge != Some(true));
-    let is_of_kernel = ["eth", "en", "ib"].iter().any(|prefix| card.starts_with(prefix))
-        && card.contains(|c: char| c.is_ascii_digit());
-    (is_card && !is_of_kernel).then(|| {
+    let is_of_kernel = ["eth", "en", "ib"].iter().any(|prefix| nic.starts_with(prefix))
+        && nic.contains(|c: char| c.is_ascii_digit());
+    (is_nic && !is_of_kernel).then(|| {
         Remark::Note(format!(
-            "the kernel does not call this NIC `{card}`: use the name that `ip link` shows, or `*`"
+            "the kernel does not call this NIC `{nic}`: use the name that `ip link` shows, or `*`"
         ))
     })
 }
@@ -103,7 +103,7 @@ mod tests {
         let text =
             "outside.ports = 'boot'\nib0.ports = 'pci:0000:5e:00.0'\nb = {ports = 'boot', bond = '802.3ad'}";
         let interfaces: Interfaces = toml::from_str(text).unwrap();
-        let is_noted = |card| check_card(&format!("net.ipv4.conf.{card}.tag"), &interfaces).is_some();
+        let is_noted = |nic| check_nic(&format!("net.ipv4.conf.{nic}.tag"), &interfaces).is_some();
         assert_eq!(["outside", "boot", "ib0", "b", "all"].map(is_noted), [true, true, false, false, false]);
     }
 
@@ -112,7 +112,7 @@ mod tests {
         let text = "rail1 = {ports = 'pci:0000:18:00.0', rename = true}\n\
                     rail2 = {ports = 'pci:0000:19:00.0', rename = false}";
         let interfaces: Interfaces = toml::from_str(text).unwrap();
-        let is_noted = |name| check_card(&format!("net.ipv4.conf.{name}.arp_ignore"), &interfaces).is_some();
+        let is_noted = |name| check_nic(&format!("net.ipv4.conf.{name}.arp_ignore"), &interfaces).is_some();
         assert_eq!(["rail1", "rail2"].map(is_noted), [false, true]);
     }
 }

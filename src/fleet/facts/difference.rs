@@ -25,7 +25,7 @@ pub enum Reason {
 pub struct Difference {
     /// Its name.
     pub name: String,
-    /// Its hardware address; empty if its own address is not known.
+    /// Its MAC address; empty if its own address is not known.
     pub mac: String,
     /// Whether it is a switch, a PDU or a BMC.
     pub device: bool,

@@ -15,7 +15,7 @@ pub enum FaultKind {
     PortTaken,
     /// Another running node has this node's key.
     SameKey,
-    /// Another running node has this node's hardware address.
+    /// Another running node has this node's MAC address.
     SameMac,
     /// The node's store has no room for the boot blobs of an image in use.
     StoreFull,

@@ -1,4 +1,4 @@
-//! The likely causes of each finding, and their remedies. `docs/09-troubleshooting/01-start.md` has the long form.
+//! The likely causes of each finding, and their remedies. `docs/09-troubleshooting/` has the long form.
 
 use super::faults;
 use crate::advice::Cause;
@@ -263,7 +263,7 @@ const FIREWALL: Text = (
 );
 const OWN_FIREWALL: Text = (
     "A firewall on this computer blocks the node's ports.",
-    "Open them (docs/04-networking/04-racks.md lists them).",
+    "Open them (docs/04-networking/07-firewalls.md lists them).",
 );
 const BRIDGE_FILTER: Text = (
     "It is a virtual machine, and its hypervisor filters bridged traffic, as it does once Docker runs there.",
@@ -271,7 +271,7 @@ const BRIDGE_FILTER: Text = (
 );
 const ISOLATION: Text = (
     "The switch isolates the ports of machines from each other (protected ports, private VLAN).",
-    "Turn that off for the boot network (docs/04-networking/04-racks.md).",
+    "Turn that off for the boot network (docs/04-networking/07-firewalls.md).",
 );
 const MTU: Text = (
     "The port of one of the two machines drops frames of their MTU.",
@@ -314,7 +314,9 @@ pub(crate) fn of_phase(phase: &str) -> &'static [Text] {
             "Correct the kernel arguments of the image (`bootfabric image set`) or of the configuration.",
         )],
         "modules" | "drivers" => &[DAMAGED_IMAGE],
-        "firmware" => &[("A setting of the firmware is wrong.", "Check them (docs/07-security/05-secure-boot.md).")],
+        "firmware" => {
+            &[("A setting of the firmware is wrong.", "Check them (docs/07-security/05-secure-boot.md).")]
+        }
         "disk" | "partition" | "install" => &[DISK],
         "link" => NO_FIRST_STAGE.split_at(2).0,
         "identity" | "agent" => {

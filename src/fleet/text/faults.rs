@@ -38,7 +38,7 @@ pub(crate) fn cause(kind: FaultKind) -> (&'static str, &'static str) {
         ),
         FaultKind::Blocked => (
             "An access list on a switch or a router blocks the node's ports.",
-            "Allow them between all machines (docs/04-networking/04-racks.md).",
+            "Allow them between all machines (docs/04-networking/07-firewalls.md).",
         ),
         FaultKind::PortTaken => (
             "A rule on the machine sends the node's HTTP port to another server, as `hostPort: 80` of Kubernetes does.",
@@ -74,7 +74,7 @@ pub(crate) fn cause(kind: FaultKind) -> (&'static str, &'static str) {
         ),
         FaultKind::Lease => (
             "The DHCP server that gave it its address is away, or a server refuses that address. The machine keeps it, and asks on.",
-            "Start the server, or remove one that does not belong there. To take another address, reboot the machine (docs/04-networking/02-addresses.md).",
+            "Start the server, or remove one that does not belong there. To take another address, reboot the machine (docs/04-networking/03-existing-dhcp.md).",
         ),
         FaultKind::Clock => (
             "It reaches no time server, and its firmware has a wrong time, or the local time instead of UTC.",

@@ -18,7 +18,7 @@ impl Family {
             let rest = self.directories.iter().find_map(|directory| path.strip_prefix(directory));
             rest.is_some_and(|rest| !self.except.iter().any(|start| rest.starts_with(start)))
         };
-        self.card_drivers(index).filter(move |(_, module)| is_member(module)).map(|(name, _)| name)
+        self.nic_drivers(index).filter(move |(_, module)| is_member(module)).map(|(name, _)| name)
     }
 
     /// Returns the drivers from outside the kernel's tree that may belong to it. [`Family::claims`] decides.
@@ -26,7 +26,7 @@ impl Family {
         &'a self,
         index: &'a ModuleIndex,
     ) -> impl Iterator<Item = (&'a ModuleName, &'a Module)> {
-        self.card_drivers(index)
+        self.nic_drivers(index)
             .filter(|(_, module)| self.calls.is_some() && !module.path.starts_with(IN_TREE))
     }
 
@@ -39,7 +39,7 @@ impl Family {
             .any(|name| self.calls.is_some_and(|calls| name.ends_with(calls.as_bytes())))
     }
 
-    fn card_drivers<'a>(
+    fn nic_drivers<'a>(
         &'a self,
         index: &'a ModuleIndex,
     ) -> impl Iterator<Item = (&'a ModuleName, &'a Module)> {

@@ -184,10 +184,10 @@ const ETHERNET: Family = Family {
     directories: &["net/ethernet/"],
     #[rustfmt::skip]
     except: &[
-        // Cards for parallel PCI.
+        // NICs for parallel PCI.
         "3com/", "8390/", "adaptec/", "agere/", "alteon/", "amd/amd8111e", "broadcom/b44", "dec/", "dlink/", "fealnx",
         "micrel/", "natsemi/", "packetengines/", "rdc/", "silan/", "sis/", "smsc/", "sun/", "ti/", "via/",
-        // Discontinued cards for 10 Gbit/s.
+        // Discontinued NICs for 10 Gbit/s.
         "brocade/", "cavium/", "chelsio/cxgb/", "chelsio/cxgb3/", "intel/ixgb/", "myricom/", "neterion/", "qlogic/netxen/",
         "qlogic/qla3xxx", "qlogic/qlcnic/", "sfc/falcon/", "sfc/siena/", "tehuti/",
         // Switches and network processors.
@@ -229,7 +229,7 @@ const USB_ADAPTERS: Family = Family {
     ..FAMILY
 };
 
-// Network drivers request these by the id of the chip on the card.
+// Network drivers request these by the id of the chip on the NIC.
 const PHYS: Family = Family { buses: &[""], directories: &["net/phy/", "net/mdio/", "net/pcs/"], ..FAMILY };
 
 // The ports that are part of the processor.

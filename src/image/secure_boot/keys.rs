@@ -263,7 +263,7 @@ impl Keys {
         verified.context("the db key does not belong to its certificate")
     }
 
-    /// Returns the updates that enrol the keys. `roms` allow the option ROMs of cards.
+    /// Returns the updates that enrol the keys. `roms` allow the option ROMs of PCI cards.
     ///
     /// # Errors
     /// If the private KEK or another file is missing.

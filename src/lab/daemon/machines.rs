@@ -1,4 +1,4 @@
-//! Powers on the virtual machines of a topology, with their firmware, cards, TPMs and disks.
+//! Powers on the virtual machines of a topology, with their firmware, NICs, TPMs and disks.
 
 use std::fs::File;
 use std::path::PathBuf;
@@ -59,7 +59,7 @@ impl Daemon {
         let mut spec = MachineSpec::new(name, firmware)
             .memory_mib(self.topology.memory_of(text))
             .cpus(text.cpus)
-            .cards(text.cards)
+            .nics(text.cards)
             .mac(machine.mac)
             .reboots();
         // Do not treat console messages as failures: a rollout may recover the machine, and `wait` shows its console.
@@ -70,7 +70,7 @@ impl Daemon {
             spec = spec.disk(&self.disk_file(name, size)?);
         }
         let card = text.card.or(self.topology.defaults.card).unwrap_or_default();
-        let mut hardware = Hardware::default().card(card.0);
+        let mut hardware = Hardware::default().nic(card.0);
         if self.topology.is_arm64(text) {
             hardware = hardware.arm64();
         }

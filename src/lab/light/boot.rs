@@ -9,7 +9,7 @@ use std::time::{Duration, Instant};
 
 use anyhow::{Context, bail, ensure};
 use ipnet::IpNet;
-use model::kernel_line::{KernelLine, Parsed};
+use model::kernel_cmdline::{KernelCmdline, Parsed};
 use netlab::Host;
 use parking_lot::{Condvar, Mutex, MutexGuard};
 
@@ -158,7 +158,7 @@ impl Boot {
     }
 
     /// Sets the addresses and the router that the kernel command line names. Firmware has configured only one family.
-    fn set_addresses(&self, line: &KernelLine) -> anyhow::Result<()> {
+    fn set_addresses(&self, line: &KernelCmdline) -> anyhow::Result<()> {
         let number = line.address.context("the kernel command line names no address")?;
         let namespace = self.host.namespace();
         let interface = self.host.interface();

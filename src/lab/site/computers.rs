@@ -10,7 +10,7 @@ use crate::topology::site::SERVER_ADDRESS;
 
 /// The number of computers. There are several, so that different nodes are the first to answer.
 pub(crate) const COUNT: u8 = 8;
-/// The start of their hardware addresses.
+/// The start of their MAC addresses.
 const VENDOR: [u8; 5] = [0x02, 0x73, 0x69, 0x74, 0x65];
 /// The option that asks for netmask, router and name servers.
 const WANTED: [u8; 5] = [55, 3, 1, 3, 6];

@@ -68,7 +68,7 @@ impl Topology {
             () if self.secure_boot_of(machine) != SecureBoot::Off => {
                 Some("Secure Boot is not supported on arm64")
             }
-            () if card.0 != netlab::Card::Virtio => {
+            () if card.0 != netlab::Nic::Virtio => {
                 Some("the firmware for arm64 can boot only from a virtio NIC")
             }
             () => None,

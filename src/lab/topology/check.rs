@@ -113,7 +113,7 @@ impl Topology {
         }
     }
 
-    /// Checks that no two machines have the same hardware address or UUID.
+    /// Checks that no two machines have the same MAC address or UUID.
     fn check_identities(&self, mistakes: &mut Mistakes) {
         let mut owners: HashMap<String, (String, Option<&Spanned<String>>)> = HashMap::new();
         for MachineInstance { name, mac, text } in self.machines() {

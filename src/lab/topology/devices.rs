@@ -1,23 +1,22 @@
-//! The network cards and disks of a lab machine, as a topology file and `lab try` name them.
+//! The NICs and disks of a lab machine, as a topology file and `lab try` name them.
 
 use std::collections::HashSet;
 use std::fmt;
 use std::str::FromStr;
 
-use netlab::{Card, DiskBus, Hardware};
+use netlab::{DiskBus, Hardware, Nic};
 use serde::Deserialize;
 
 use crate::units::Mebibytes;
 
-const CARDS: [(&str, Card); 3] =
-    [("virtio", Card::Virtio), ("e1000e", Card::E1000e), ("vmxnet3", Card::Vmxnet3)];
+const NICS: [(&str, Nic); 3] = [("virtio", Nic::Virtio), ("e1000e", Nic::E1000e), ("vmxnet3", Nic::Vmxnet3)];
 const BUSES: [(&str, DiskBus); 3] =
     [("virtio", DiskBus::Virtio), ("nvme", DiskBus::Nvme), ("sata", DiskBus::Sata)];
 
-/// The model of a machine's network cards: `e1000e`.
+/// The model of a machine's NICs: `e1000e`.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Deserialize)]
 #[serde(try_from = "String")]
-pub struct CardModel(pub(crate) Card);
+pub struct NicModel(pub(crate) Nic);
 
 /// A disk: `BUS:SIZE` or `BUS:SIZE:SERIAL`, like `nvme:4G:S100`.
 #[derive(Debug, Clone, PartialEq, Deserialize)]
@@ -39,15 +38,15 @@ fn name_of<T: PartialEq>(table: &[(&'static str, T)], wanted: &T) -> &'static st
     table.iter().find(|(_, value)| value == wanted).map_or("", |(name, _)| name)
 }
 
-impl FromStr for CardModel {
+impl FromStr for NicModel {
     type Err = String;
 
     fn from_str(text: &str) -> Result<Self, String> {
-        value_of(&CARDS, text, "a NIC of the lab").map(Self)
+        value_of(&NICS, text, "a NIC of the lab").map(Self)
     }
 }
 
-impl TryFrom<String> for CardModel {
+impl TryFrom<String> for NicModel {
     type Error = String;
 
     fn try_from(text: String) -> Result<Self, String> {
@@ -55,9 +54,9 @@ impl TryFrom<String> for CardModel {
     }
 }
 
-impl fmt::Display for CardModel {
+impl fmt::Display for NicModel {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str(name_of(&CARDS, &self.0))
+        f.write_str(name_of(&NICS, &self.0))
     }
 }
 
@@ -155,6 +154,6 @@ mod tests {
             let why = disks(texts).unwrap_err();
             assert!(why.contains(expected), "{texts:?}: {why}");
         }
-        assert!("e1000".parse::<CardModel>().unwrap_err().contains("virtio, e1000e, vmxnet3"));
+        assert!("e1000".parse::<NicModel>().unwrap_err().contains("virtio, e1000e, vmxnet3"));
     }
 }

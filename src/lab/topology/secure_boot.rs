@@ -69,7 +69,7 @@ impl Topology {
             _ if machine.firmware == Some(FirmwareKind::Bios) => {
                 Some("a BIOS has no Secure Boot: remove `firmware`")
             }
-            _ if card.0 != netlab::Card::Virtio => {
+            _ if card.0 != netlab::Nic::Virtio => {
                 Some("the ROM of this NIC is not signed: use card = \"virtio\"")
             }
             _ => None,

@@ -2,7 +2,7 @@
 
 use std::io;
 
-use super::boot_card::MAC_NODE;
+use super::boot_nic::MAC_NODE;
 use super::{GLOBAL, PERSISTENT, Variable, Variables, write};
 
 const BOOT_ORDER: Variable = Variable { name: "BootOrder", vendor: GLOBAL };
@@ -31,7 +31,7 @@ pub struct BootPartition {
 impl Variables {
     /// Adds an option for the program `file` on `partition`, or replaces that of an earlier installation.
     ///
-    /// In the boot order it comes before each other installed system. Otherwise it follows the network cards, which
+    /// In the boot order it comes before each other installed system. Otherwise it follows the NICs, which
     /// the fabric needs for orders and for a new installation.
     pub fn add_boot_entry(&self, partition: &BootPartition, file: &str) -> io::Result<()> {
         let stored = self.read(BOOT_ORDER)?.unwrap_or_default();
@@ -47,12 +47,12 @@ impl Variables {
         write(&self.option_path(number), PERSISTENT, &option(partition, file))?;
 
         order.retain(|other| *other != number);
-        // The machine has just booted from a card. Some firmware names those by paths of its own.
+        // The machine has just booted from a NIC. Some firmware names those by paths of its own.
         let current =
             order.iter().position(|other| self.current_option() == Some(*other)).map_or(0, |at| at + 1);
-        let cards = order.iter().skip(current).take_while(|other| self.option_has(**other, MAC_NODE)).count();
+        let nics = order.iter().skip(current).take_while(|other| self.option_has(**other, MAC_NODE)).count();
         let disk = order.iter().position(|other| self.option_has(*other, HARD_DRIVE_NODE));
-        order.insert(disk.unwrap_or(usize::MAX).min(current + cards), number);
+        order.insert(disk.unwrap_or(usize::MAX).min(current + nics), number);
         let order: Vec<u8> = order.into_iter().flat_map(u16::to_le_bytes).collect();
         self.write(BOOT_ORDER, PERSISTENT, &order)
     }
@@ -86,10 +86,10 @@ mod tests {
     fn efibootmgr_finds_the_disk_between_the_card_and_the_earlier_system() {
         let directory = tempfile::tempdir().unwrap();
         let variables = Variables::in_directory(directory.path());
-        let card = node([3, 11], &[7; 33]);
+        let nic = node([3, 11], &[7; 33]);
         for (number, name, first) in [
             (0, "debian", node(HARD_DRIVE_NODE, &[0; 38])),
-            (2, "PXE", card),
+            (2, "PXE", nic),
             (3, "DVD", node([1, 1], &[0; 2])),
         ] {
             let path = [first, node([0x7f, 0xff], &[])].concat();

@@ -132,7 +132,7 @@ fn listed(nodes: &[PathBuf]) -> String {
     }
 }
 
-/// Whether the device behind the device file `node` can be unplugged while the machine runs: a USB stick, a card.
+/// Whether the device behind the device file `node` can be unplugged while the machine runs: a USB stick, a NIC.
 #[must_use]
 pub fn is_removable(node: &Path) -> bool {
     let sys = Path::new(CLASS).join(node.file_name().unwrap_or_default());

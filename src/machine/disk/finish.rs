@@ -7,7 +7,7 @@ use std::path::Path;
 use anyhow::{Context, ensure};
 use fabric::trust::SignedRelease;
 use model::disk_name::DiskName;
-use model::kernel_line::appendable;
+use model::kernel_cmdline::appendable;
 
 use super::check::{Installed, installed};
 use super::error::{DiskError, cannot_write};
@@ -23,7 +23,7 @@ use super::slots::{Label, Slots};
 pub(super) struct Finish<'a> {
     pub(super) prepared: &'a Prepared,
     pub(super) image: &'a Image,
-    /// The kernel line; the UUIDs of root and store are added.
+    /// The kernel command line; the UUIDs of root and store are added.
     pub(super) line: &'a str,
     /// Whether an operator has typed the arguments that follow those of the image. Later versions then get them too.
     pub(super) is_typed: bool,

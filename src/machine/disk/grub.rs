@@ -77,11 +77,11 @@ pub fn quoted(word: &str) -> String {
     }
 }
 
-/// Quotes a kernel line for GRUB's command `linux`.
+/// Quotes a kernel command line for GRUB's command `linux`.
 pub fn quoted_line(line: &str) -> String {
     // GRUB itself quotes words with spaces for the kernel.
     let words: Vec<String> =
-        model::kernel_line::words(line).map(|word| quoted(&word.replace('"', ""))).collect();
+        model::kernel_cmdline::words(line).map(|word| quoted(&word.replace('"', ""))).collect();
     words.join(" ")
 }
 
@@ -91,7 +91,7 @@ pub fn quoted_line(line: &str) -> String {
 #[must_use]
 pub fn has_arguments(line: &str, arguments: &str) -> bool {
     let plain = |text: &str| -> Vec<String> {
-        model::kernel_line::words(text).map(|word| word.replace(['"', '\\'], "")).collect()
+        model::kernel_cmdline::words(text).map(|word| word.replace(['"', '\\'], "")).collect()
     };
     let wanted = plain(arguments);
     wanted.is_empty() || plain(line).windows(wanted.len()).any(|words| words == wanted)

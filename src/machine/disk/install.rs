@@ -35,7 +35,7 @@ pub struct Request {
     pub wipe: bool,
     /// The image.
     pub image: Image,
-    /// The kernel line; the UUIDs of root and store are added.
+    /// The kernel command line; the UUIDs of root and store are added.
     pub line: String,
     /// The directory of the store with the image.
     pub store: PathBuf,

@@ -21,7 +21,7 @@ use fabric::store::{Store, StoreOptions};
 use fabric::trust::{Release, SignedRelease, TrustRoot};
 use model::builds::system_of;
 use model::disk_name::DiskName;
-use model::kernel_line::installed::kept_words;
+use model::kernel_cmdline::installed::kept_words;
 use model::paths::LOADER;
 use serde::{Deserialize, Serialize};
 
@@ -73,7 +73,7 @@ pub struct Next<'a> {
     pub id: ObjectId,
     /// The release.
     pub release: &'a Release,
-    /// The kernel line that it would get from the network.
+    /// The kernel command line that it would get from the network.
     pub line: &'a str,
     /// The directory of the store, which has its blobs.
     pub store: &'a Path,

@@ -42,7 +42,7 @@ pub enum Step {
         prepared: Box<Prepared>,
         /// The installed image.
         image: Image,
-        /// The kernel line; the UUIDs of root and store are added.
+        /// The kernel command line; the UUIDs of root and store are added.
         line: String,
         /// The directory with the boot loader.
         loader: PathBuf,

@@ -1,4 +1,4 @@
-//! Ring sizes and offloads of network cards, over generic netlink (Documentation/networking/ethtool-netlink.rst of the
+//! Ring sizes and offloads of NICs, over generic netlink (Documentation/networking/ethtool-netlink.rst of the
 //! kernel).
 
 use std::collections::BTreeMap;
@@ -27,7 +27,7 @@ const BIT: u16 = 1;
 const BIT_NAME: u16 = 2;
 const BIT_VALUE: u16 = 3;
 
-/// Sends a command about a card and returns the attributes of the answer.
+/// Sends a command about a NIC and returns the attributes of the answer.
 fn command(
     what: &'static str,
     link: LinkIndex,
@@ -39,7 +39,7 @@ fn command(
     send("ethtool", what, command, [vec![header], more].concat(), flags)
 }
 
-/// Sets ring sizes and offloads. If the card refuses one of the two, the other is still set.
+/// Sets ring sizes and offloads. If the NIC refuses one of the two, the other is still set.
 pub(super) fn tune(link: LinkIndex, tuning: &Tuning) -> Result<(), NetlinkError> {
     set_rings(link, tuning).and(set_offloads(link, tuning))
 }
@@ -61,10 +61,10 @@ fn set_offloads(link: LinkIndex, tuning: &Tuning) -> Result<(), NetlinkError> {
     });
     let wanted = nested(WANTED, &[nested(BITS, &bits.collect::<Result<Vec<_>, _>>()?)?])?;
     command(WHAT, link, FEATURES_SET, vec![wanted])?;
-    // The kernel also reports success for an offload that the card cannot change.
+    // The kernel also reports success for an offload that the NIC cannot change.
     let now = current(link, &Tuning { offloads: tuning.offloads.clone(), ..Tuning::default() })?.offloads;
     let is_on = |name: &String| now.get(name) == Some(&true);
-    // `tx` and `tso` stand for several offloads, of which a card needs only one.
+    // `tx` and `tso` stand for several offloads, of which a NIC needs only one.
     let groups = ["tx", "tso"].map(kernel_names);
     let has_other =
         |name: &String| groups.iter().any(|group| group.contains(name) && group.iter().any(is_on));

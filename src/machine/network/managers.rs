@@ -61,16 +61,16 @@ fn files(links: &Links) -> BTreeMap<String, String> {
     write(&format!("systemd/networkd.conf.d/{PREFIX}.conf"), keep.to_owned());
     let devices = own.iter().map(|name| format!("interface-name:{name}")).collect::<Vec<_>>().join(",");
     let mut text = format!("[device-bootfabric]\nmatch-device={devices}\nmanaged=0\n");
-    // NetworkManager reads `managed` only when it first sees a card, which then may have udev's name.
+    // NetworkManager reads `managed` only when it first sees a NIC, which then may have udev's name.
     let renamed = links
         .iter()
-        .filter(|(name, link)| !link.dhcp && link.card.is_some() && link.entry.as_ref() == Some(name));
+        .filter(|(name, link)| !link.dhcp && link.nic.is_some() && link.entry.as_ref() == Some(name));
     let renamed: Vec<String> = renamed.map(|(name, _)| format!("interface-name:{name}")).collect();
     if !renamed.is_empty() {
         text.push_str(&format!("\n[keyfile]\nunmanaged-devices+={}\n", renamed.join(",")));
     }
     write(&format!("NetworkManager/conf.d/{PREFIX}.conf"), text);
-    // udev must not rename a card that is in use.
+    // udev must not rename a NIC that is in use.
     for (name, _) in links.iter().filter(|(_, link)| link.kind == Kind::Port) {
         let text = format!("[Match]\nOriginalName={name}\n\n[Link]\nName={name}\n");
         write(&format!("systemd/network/{PREFIX}-{name}.link"), text);
@@ -78,10 +78,10 @@ fn files(links: &Links) -> BTreeMap<String, String> {
     files
 }
 
-/// Returns NetworkManager's profile for a card with DHCP (nm-settings-keyfile(5)). Servers create none by themselves.
+/// Returns NetworkManager's profile for a NIC with DHCP (nm-settings-keyfile(5)). Servers create none by themselves.
 fn profile(name: &str, link: &Link) -> String {
     let kind = if super::ports::is_infiniband(name) { "infiniband" } else { "ethernet" };
-    // A profile that the image has for this card takes precedence.
+    // A profile that the image has for this NIC takes precedence.
     let mut text = format!(
         "[connection]\nid=bootfabric-{name}\ntype={kind}\ninterface-name={name}\nautoconnect-priority=-100\n"
     );
@@ -147,7 +147,7 @@ mod tests {
     #[test]
     fn network_manager_adds_a_renamed_card_to_those_that_it_never_takes() {
         let rail =
-            Link { card: Some("02:00:00:00:00:01".into()), entry: Some("rail1".into()), ..Link::port() };
+            Link { nic: Some("02:00:00:00:00:01".into()), entry: Some("rail1".into()), ..Link::port() };
         let run = tempfile::tempdir().unwrap();
         write(run.path(), &Links::from([("eth0".into(), Link::port()), ("rail1".into(), rail)])).unwrap();
         let own = run.path().join("NetworkManager/conf.d");

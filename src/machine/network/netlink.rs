@@ -230,7 +230,7 @@ pub(super) fn rename(link: LinkIndex, name: &str) -> Result<(), NetlinkError> {
         done => done,
     };
     match done {
-        // udev may have given the card that name as an alternative one.
+        // udev may have given the NIC that name as an alternative one.
         Err(error) if error.already_exists() && LinkIndex::of(name).is_ok_and(|owner| owner == link) => {
             let mut message = LinkMessage::default();
             message.header.index = link.0;
@@ -242,8 +242,8 @@ pub(super) fn rename(link: LinkIndex, name: &str) -> Result<(), NetlinkError> {
     }
 }
 
-/// Sets the hardware address of an interface.
-pub fn set_hardware_address(link: LinkIndex, mac: Mac) -> Result<(), NetlinkError> {
+/// Sets the MAC address of an interface.
+pub fn set_mac_address(link: LinkIndex, mac: Mac) -> Result<(), NetlinkError> {
     change("set the MAC address", link, LinkAttribute::Address(mac.0.to_vec()))
 }
 
@@ -469,7 +469,7 @@ mod tests {
 
     use super::*;
 
-    const PATIENCE: Duration = Duration::from_secs(20);
+    const TIMEOUT: Duration = Duration::from_secs(20);
 
     fn by(router: [u8; 4]) -> Route {
         Route::default_via(IpAddr::from(router))
@@ -508,7 +508,7 @@ mod tests {
             for gateway in [[10, 88, 0, 7], [10, 88, 0, 1], [10, 88, 0, 1]] {
                 set_route(link, &by(gateway)).unwrap();
             }
-            TcpStream::connect_timeout(&listener.local_addr().unwrap(), PATIENCE)
+            TcpStream::connect_timeout(&listener.local_addr().unwrap(), TIMEOUT)
         });
         let routes = machine.namespace().ip(&["route", "show", "default"]).unwrap();
         reached.unwrap().unwrap_or_else(|error| panic!("{error}: {routes}"));

@@ -64,7 +64,7 @@ fn interface(message: &[u8]) -> Option<Seen> {
     Some(Seen {
         index: u32::from_ne_bytes([i0, i1, i2, i3]),
         name: text(&attributes, libc::IFLA_IFNAME)?,
-        card: card(&attributes),
+        nic: nic(&attributes),
         is_up: flags & libc::IFF_UP != 0,
         has_link: flags & libc::IFF_LOWER_UP != 0,
         is_ready: flags & libc::IFF_RUNNING != 0,
@@ -76,9 +76,9 @@ fn interface(message: &[u8]) -> Option<Seen> {
 }
 
 /// Returns the permanent address of an interface, unless it is stacked on another and so has the same.
-fn card(attributes: &[DefaultNla]) -> Option<String> {
+fn nic(attributes: &[DefaultNla]) -> Option<String> {
     let info = inner(attributes, libc::IFLA_LINKINFO);
-    let is_card = match text(&info, libc::IFLA_INFO_KIND).as_deref() {
+    let is_nic = match text(&info, libc::IFLA_INFO_KIND).as_deref() {
         None | Some("veth") => true,
         Some("ipoib") => find(attributes, libc::IFLA_LINK).is_none(),
         Some(_) => false,
@@ -89,7 +89,7 @@ fn card(attributes: &[DefaultNla]) -> Option<String> {
         find(&inner(&info, libc::IFLA_INFO_SLAVE_DATA), IFLA_BOND_SLAVE_PERM_HWADDR)
     };
     let permanent = find(attributes, libc::IFLA_PERM_ADDRESS).or_else(in_bond);
-    let address = permanent.or_else(|| find(attributes, libc::IFLA_ADDRESS)).filter(|_| is_card)?;
+    let address = permanent.or_else(|| find(attributes, libc::IFLA_ADDRESS)).filter(|_| is_nic)?;
     let bytes = address.iter().skip(address.len().saturating_sub(GUID));
     Some(bytes.map(|byte| format!("{byte:02x}")).collect::<Vec<_>>().join(":"))
 }

@@ -1,4 +1,4 @@
-//! Finds network cards by PCI address or hardware address.
+//! Finds NICs by PCI address or MAC address.
 
 use std::fs;
 use std::path::Path;
@@ -6,7 +6,7 @@ use std::path::Path;
 use config::configuration::progress::retrying;
 use config::network::observed::Observed;
 
-/// A network card.
+/// A NIC.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Port {
     /// Its name: `eth1`.
@@ -22,7 +22,7 @@ const INFINIBAND: &str = "32\n";
 /// Length of the text of a GUID: 8 bytes with colons between them.
 const GUID: usize = 23;
 
-/// Returns the part of a hardware address that identifies a card. Of an InfiniBand address that is the GUID, its last 8
+/// Returns the part of a MAC address that identifies a NIC. Of an InfiniBand address that is the GUID, its last 8
 /// bytes: the others change with the mode and the subnet.
 fn identity(address: &str) -> &str {
     address.get(address.len().saturating_sub(GUID)..).unwrap_or(address)
@@ -33,7 +33,7 @@ pub(super) fn is_infiniband(name: &str) -> bool {
     fs::read_to_string(format!("/sys/class/net/{name}/type")).is_ok_and(|kind| kind == INFINIBAND)
 }
 
-/// Lists the cards among the `observed` interfaces.
+/// Lists the NICs among the `observed` interfaces.
 pub(super) fn among(observed: &Observed) -> Vec<Port> {
     let paths = observed.interfaces.iter().map(|seen| Path::new("/sys/class/net").join(&seen.name));
     let mut ports: Vec<Port> = paths.filter_map(|path| read(&path)).collect();
@@ -41,8 +41,8 @@ pub(super) fn among(observed: &Observed) -> Vec<Port> {
     ports
 }
 
-/// Whether a port with this `phys_port_name` stands for a function of its card, like `pf0vf1` or `c1pf0sf2`. It has the
-/// card's PCI address (the kernel's `networking/representors.rst`).
+/// Whether a port with this `phys_port_name` stands for a function of its NIC, like `pf0vf1` or `c1pf0sf2`. It has the
+/// NIC's PCI address (the kernel's `networking/representors.rst`).
 fn is_representor(name: &str) -> bool {
     name.trim_start_matches(|c: char| c == 'c' || c.is_ascii_digit()).starts_with("pf")
 }
@@ -63,7 +63,7 @@ fn read(path: &Path) -> Option<Port> {
     Some(Port { name: path.file_name()?.to_str()?.to_owned(), places, mac: mac.trim().to_lowercase() })
 }
 
-/// Returns the name of the card that `wanted` describes: `pci:0000:3b:00.1` or a hardware address.
+/// Returns the name of the NIC that `wanted` describes: `pci:0000:3b:00.1` or a MAC address.
 pub fn find(ports: &[Port], wanted: &str) -> Result<String, String> {
     let wanted = wanted.to_lowercase();
     let mac = wanted.replace('-', ":");
@@ -83,7 +83,7 @@ pub fn find(ports: &[Port], wanted: &str) -> Result<String, String> {
                 )
             });
             let known = known.collect::<Vec<_>>().join(", ");
-            // The card's driver may still be loading.
+            // The NIC's driver may still be loading.
             Err(retrying(format!("this machine has no NIC {wanted}; it has {known}")))
         }
         several => {

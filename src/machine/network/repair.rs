@@ -4,8 +4,8 @@ use std::time::Duration;
 
 use anyhow::ensure;
 use config::network::attempts::{Attempts, interface};
-use config::network::cards::{Renames, misnamed, renamed};
 use config::network::links::Step;
+use config::network::nics::{Renames, misnamed, renamed};
 use config::network::observed::Observed;
 use config::network::repair::{NetworkRepair, repair};
 
@@ -21,8 +21,8 @@ pub struct Repaired {
     pub steps: Vec<Step>,
     /// What is still missing: one problem for each interface.
     pub problems: Vec<String>,
-    /// All cards, also those that no entry names.
-    pub cards: Vec<Port>,
+    /// All NICs, also those that no entry names.
+    pub nics: Vec<Port>,
     /// Whether a step has failed or was left out. No notification tells when that is over.
     pub is_pending: bool,
     /// How many interfaces the machine has, also those of other programs.
@@ -30,7 +30,7 @@ pub struct Repaired {
 }
 
 impl State {
-    /// Compares the network with the kernel, and restores what is missing. A card whose name is taken keeps its new one.
+    /// Compares the network with the kernel, and restores what is missing. A NIC whose name is taken keeps its new one.
     ///
     /// While the lease `is_withdrawn`, its address and the routes that need it stay away.
     ///
@@ -55,7 +55,7 @@ impl State {
         let mut problems: Vec<_> =
             problems.into_iter().map(|(name, why)| (self.field(Some(&name)), why)).collect();
         let mut repaired = Repaired {
-            cards: ports::among(&observed),
+            nics: ports::among(&observed),
             interfaces: observed.interfaces.len(),
             ..Repaired::default()
         };
@@ -98,12 +98,12 @@ impl State {
         }
     }
 
-    /// Records the new name of each card whose old name another interface has taken.
+    /// Records the new name of each NIC whose old name another interface has taken.
     fn follow_names(&mut self, observed: &Observed) {
         let (_, refused) = misnamed(&self.links, observed);
         let mut renames: Renames = refused.iter().map(|(now, old)| (old.clone(), now.clone())).collect();
         for (now, old) in &refused {
-            // The record of a card that is still gone may have the new name.
+            // The record of a NIC that is still gone may have the new name.
             if self.links.contains_key(now) && !renames.contains_key(now) {
                 renames.insert(now.clone(), old.clone());
             }

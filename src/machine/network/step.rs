@@ -44,7 +44,7 @@ pub(super) fn run(step: &Step) -> Result<(), NetlinkError> {
             netlink::set_up(port, true)
         }
         Step::SetMode(name, mode) => netlink::set_infiniband_mode(index(name)?, *mode),
-        Step::SetHardwareAddress(name, mac) => netlink::set_hardware_address(index(name)?, *mac),
+        Step::SetMacAddress(name, mac) => netlink::set_mac_address(index(name)?, *mac),
         Step::SetMtu(name, mtu) => netlink::set_mtu(index(name)?, *mtu),
         Step::Tune(name, tuning) => ethtool::tune(index(name)?, tuning),
         Step::Up(name) => netlink::set_up(index(name)?, true),

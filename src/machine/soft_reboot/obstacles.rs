@@ -9,8 +9,8 @@ use fabric::store::Store;
 use fabric::trust::Release;
 use linux::squashfs::compare::first_difference;
 use linux::squashfs::excerpt::Excerpt;
-use model::kernel_line::installed::is_of_loader;
-use model::kernel_line::words;
+use model::kernel_cmdline::installed::is_of_loader;
+use model::kernel_cmdline::words;
 
 use crate::first_stage::each_entry;
 use crate::microcode;
@@ -42,7 +42,7 @@ pub fn check_system() -> anyhow::Result<()> {
     Ok(())
 }
 
-/// Checks that two kernel lines differ only in arguments that the first stage reads.
+/// Checks that two kernel command lines differ only in arguments that the first stage reads.
 ///
 /// # Errors
 /// With the first argument that differs.

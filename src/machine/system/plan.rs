@@ -7,7 +7,7 @@ mod directories;
 pub(super) mod firewall;
 mod mounts;
 mod other_accounts;
-mod own_cards;
+mod own_nics;
 mod scratch;
 mod sources;
 mod ssh;
@@ -86,8 +86,8 @@ pub(crate) struct Plan {
     pub(super) lacks_users: bool,
     /// The firewall that would block the node.
     pub(super) firewall: Option<&'static str>,
-    /// The image's settings for cards that have no effect, with the remedy.
-    pub(super) ignored_cards: Option<String>,
+    /// The image's settings for NICs that have no effect, with the remedy.
+    pub(super) ignored_nics: Option<String>,
     /// Where container runtimes store their layers.
     pub(super) stores: containers::Stores,
 }
@@ -218,7 +218,7 @@ pub(super) fn plan_after(
     planner.ask_directory();
     planner.time_group();
     planner.firewall();
-    planner.own_cards();
+    planner.own_nics();
     planner.containers();
     // Last, because this step lists all that the plan puts into the directories on disks.
     planner.scratch();

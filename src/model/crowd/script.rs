@@ -9,7 +9,7 @@ use std::time::Duration;
 use fabric::id::{Hash, NodeId};
 use pxe::http::LONGEST_WAIT;
 
-/// Peers in a script: enough to survive several failures, few enough for a kernel line of 2048 bytes.
+/// Peers in a script: enough to survive several failures, few enough for a kernel command line of 2048 bytes.
 pub const MAX_SCRIPT_PEERS: usize = 5;
 /// The first round in which the client waits at a busy peer. It requests a new script after it.
 pub const WAITING_ROUND: u32 = 1;

@@ -146,12 +146,15 @@ fn describe_site(event: &Event) -> Option<(String, String)> {
     Some(match event {
         Event::OtherBootFile { mac, server, file } => {
             let what = other_boot_file(*server, file);
-            let remedy = "Make that server name none for this machine (docs/04-networking/03-existing-dhcp.md)";
+            let remedy =
+                "Make that server name none for this machine (docs/04-networking/03-existing-dhcp.md)";
             (mac.clone(), format!("{mac}  Warning: gets {what}, and may start that instead. {remedy}"))
         }
         Event::UBoot { mac } => (
             format!("firmware {mac}"),
-            format!("{mac}  Warning: its firmware is U-Boot, which is not supported (docs/02-images/07-arm64.md)"),
+            format!(
+                "{mac}  Warning: its firmware is U-Boot, which is not supported (docs/02-images/07-arm64.md)"
+            ),
         ),
         Event::BootScope { strangers, listed } => ("scope".to_owned(), boot_scope(*strangers, *listed)),
         Event::DhcpStopped => (

@@ -13,7 +13,7 @@ use linux::mac::Mac;
 
 use super::{LOCAL_DISK, is_image};
 use crate::builds;
-use crate::kernel_line::value::default_name;
+use crate::kernel_cmdline::value::default_name;
 use crate::names::version_of;
 
 /// How long an order waits for its machine.
@@ -36,7 +36,7 @@ pub struct Order {
 /// Orders by the name of their head.
 pub type Orders = BTreeMap<String, Order>;
 
-/// Returns the name by which orders know a machine: that in the configuration, else one from its hardware address.
+/// Returns the name by which orders know a machine: that in the configuration, else one from its MAC address.
 pub fn machine(listed: Option<&str>, mac: Option<Mac>) -> String {
     listed.map(str::to_owned).or(mac.map(default_name)).unwrap_or_default()
 }

@@ -53,7 +53,7 @@ pub struct SealedKey {
 /// A claim as a node receives it.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Claim {
-    /// The hardware address that the machine reports.
+    /// The MAC address that the machine reports.
     pub mac: Mac,
     public: Vec<u8>,
     proof: Vec<u8>,

@@ -4,7 +4,7 @@ use fabric::trust::RootMode;
 use linux::selinux::{Config, Mode};
 
 use super::Features;
-use crate::kernel_line::{self, Parsed};
+use crate::kernel_cmdline::{self, Parsed};
 
 /// All modes in memory, those that need less of it first.
 const MODES: [RootMode; 3] = [RootMode::Overlay, RootMode::Zram, RootMode::Tmpfs];
@@ -42,9 +42,9 @@ pub struct Choice {
     pub notes: Vec<String>,
 }
 
-/// Returns the mode that SELinux has if the kernel starts it: `configured`, unless the kernel line `line` sets it.
+/// Returns the mode that SELinux has if the kernel starts it: `configured`, unless the kernel command line `line` sets it.
 pub fn selinux_mode(configured: Mode, line: &str) -> Mode {
-    let values: Vec<_> = kernel_line::values(line, "enforcing").collect();
+    let values: Vec<_> = kernel_cmdline::values(line, "enforcing").collect();
     // Some versions of libselinux take the first value, and others the last.
     let is_on =
         |value: Option<&String>| value.is_some_and(|value| value.parse().is_ok_and(|on: u32| on != 0));
@@ -163,7 +163,7 @@ impl Conditions<'_> {
         if line.disk.root.is_some() {
             return self.check_disk().map(|()| Choice { mode: first, notes: self.notes(None) });
         }
-        // The kernel line overrides the mode of the image.
+        // The kernel command line overrides the mode of the image.
         if let Some(mode) = line.root.mode {
             return match self.obstacle(mode) {
                 Some(why) => Err(self.refusal(mode, &why, "bootfabric.root=")),

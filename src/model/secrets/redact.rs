@@ -39,7 +39,7 @@ const MIN_BASE64: usize = 24;
 const ID_DIGITS: usize = 64;
 const SHORT_ID: usize = 8;
 
-/// Removes secrets. It finds more of them if it knows the kernel lines and the secret files.
+/// Removes secrets. It finds more of them if it knows the kernel command lines and the secret files.
 #[derive(Debug, Clone, Default)]
 pub struct Redactor {
     /// Each known secret with its replacement, the longest first.
@@ -49,8 +49,8 @@ pub struct Redactor {
 }
 
 impl Redactor {
-    /// Learns the values in a kernel line that may be secrets.
-    pub fn add_kernel_line(&mut self, line: &str) {
+    /// Learns the values in a kernel command line that may be secrets.
+    pub fn add_kernel_cmdline(&mut self, line: &str) {
         let mut is_quoted = false;
         let with_quotes = line.split(|letter: char| {
             is_quoted ^= letter == '"';
@@ -73,10 +73,10 @@ impl Redactor {
         }
     }
 
-    /// Learns the kernel lines in a log: those that say "command line".
+    /// Learns the kernel command lines in a log: those that say "command line".
     pub fn add_command_lines(&mut self, log: &str) {
         for line in log.lines().filter(|line| line.to_ascii_lowercase().contains("command line")) {
-            self.add_kernel_line(line);
+            self.add_kernel_cmdline(line);
         }
     }
 
@@ -111,7 +111,7 @@ impl Redactor {
         }
     }
 
-    /// Returns `text` without secrets. A line that says "command line" counts as a kernel line.
+    /// Returns `text` without secrets. A line that says "command line" counts as a kernel command line.
     pub fn apply(&self, text: &str) -> String {
         let mut all = self.clone();
         all.add_command_lines(text);

@@ -30,7 +30,7 @@ pub struct Status {
     pub name: String,
     /// The interface of the boot link.
     pub interface: String,
-    /// The node's hardware address.
+    /// The node's MAC address.
     pub mac: String,
     /// The node's address.
     pub address: Option<Ipv4Addr>,
@@ -95,7 +95,7 @@ pub struct ImageStatus {
 /// A machine as `status --json` prints it. No rule reads this.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct MachineEntry {
-    /// Its hardware address.
+    /// Its MAC address.
     pub mac: String,
     /// Its name; empty if unknown.
     pub name: String,
@@ -336,7 +336,7 @@ impl DhcpStatus {
 pub struct LeaseStatus {
     /// The address.
     pub address: Ipv4Addr,
-    /// The client's hardware address.
+    /// The client's MAC address.
     pub client: String,
     /// `offered`, `bound`, …
     pub state: String,

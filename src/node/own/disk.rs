@@ -12,7 +12,7 @@ use fabric::id::ObjectId;
 use fabric::trust::SignedRelease;
 use machine::disk::slots::{self, Next, Slots, SpareStart, State, Unfit};
 use model::event::Event;
-use model::kernel_line::{Parsed, sealed};
+use model::kernel_cmdline::{Parsed, sealed};
 use rollout::{Action, Rollout, Step};
 use tokio::sync::Mutex;
 use tokio::time::{Instant, sleep, sleep_until};

@@ -34,7 +34,7 @@ use tokio::sync::{Notify, mpsc};
 use tokio::time::Instant;
 
 use self::operator_release::booted_releases;
-use super::demand::Demand;
+use super::booting_machines::BootingMachines;
 use super::network::NetworkClient;
 use super::next_boot::BootPlanner;
 use crate::content::choice::Catalog;
@@ -383,9 +383,11 @@ impl Download {
     }
 
     /// Counts the near machines that still need a server.
-    async fn demand(&self) -> Demand {
+    async fn demand(&self) -> BootingMachines {
         let states = self.states.read().await;
-        Demand::of(states.values().filter(|known| known.state.address.is_none_or(|it| self.is_near(it))))
+        BootingMachines::of(
+            states.values().filter(|known| known.state.address.is_none_or(|it| self.is_near(it))),
+        )
     }
 
     /// Waits while a crowd needs the links for its kernels. This node's boot blobs `took` that long.
@@ -531,7 +533,7 @@ mod tests {
 
     #[test]
     fn an_unpacked_root_is_not_fetched_again() {
-        use model::kernel_line::root::Seed;
+        use model::kernel_cmdline::root::Seed;
         let plan = |origin, seed, is_marked, is_stored| {
             let options = Options::example(origin, |config| config.root.seed = seed);
             let RootPlan { fetches, then } = RootPlan::new(&options, RootMode::Zram, is_marked, is_stored);

@@ -10,7 +10,7 @@ use fabric::id::{Hash, ObjectId};
 use linux::efi::signatures::{self, APPEND, DBX, Entry};
 use linux::efi::{SecureBoot, Variables};
 use model::event::{Event, Events};
-use model::kernel_line::sealed::{self, NotEnrolled};
+use model::kernel_cmdline::sealed::{self, NotEnrolled};
 use model::secure_boot;
 
 use crate::content::fetch::Fetcher;

@@ -5,7 +5,7 @@
 //! record, until its [trial](super::trial) says to keep it or to undo it.
 //!
 //! [`Network`] takes these requests, and reads `members`, `phase`, `settings` and `lease`. It alone writes `link`,
-//! `new_address`, `is_network_checked`, `cards` and its part of `faults`. Between requests it [restores](repair) what the
+//! `new_address`, `is_network_checked`, `nics` and its part of `faults`. Between requests it [restores](repair) what the
 //! kernel loses, and [checks](serving) that the node can serve. On an operator's computer it does only the latter.
 
 mod firewall;
@@ -36,9 +36,7 @@ pub(crate) use self::repair::Repairs;
 use self::serving::Additions;
 pub(crate) use self::serving::Serving;
 use super::trial::witnesses::Witnesses;
-use crate::subjects::{
-    ActiveSettings, Cards, Client, Link, Options, Phase, Reader, Requests, Shared, Writer,
-};
+use crate::subjects::{ActiveSettings, Client, Link, Nics, Options, Phase, Reader, Requests, Shared, Writer};
 use crate::supervisor::{OnFailure, Stops, Task, spawn_change};
 
 /// How often a change that waits checks whether the root is complete.
@@ -104,7 +102,7 @@ pub(crate) struct Network {
     pub(crate) lease: Reader<Holding>,
     pub(crate) link: Writer<Link>,
     pub(crate) new_address: Writer<Option<NewAddress>>,
-    pub(crate) cards: Writer<Cards>,
+    pub(crate) nics: Writer<Nics>,
     pub(crate) repairs: Repairs,
     pub(crate) serving: Serving,
 }
@@ -173,7 +171,7 @@ impl Network {
         if self.keeps_network() && !self.state()?.awaited.is_empty() {
             repair::wait_for_udev().await;
         }
-        // The plan needs each card under its recorded name.
+        // The plan needs each NIC under its recorded name.
         self.repair().await;
         let mut state = self.state()?;
         // A configuration that is not understood has no interfaces, so all would be removed.
@@ -187,17 +185,17 @@ impl Network {
             links.iter().filter(|(_, link)| link.dhcp).map(|(name, _)| name.clone()).collect()
         };
         if steps(&state.links, &next).is_empty() && by_dhcp(&state.links) == by_dhcp(&next) {
-            // An entry may have got another name, or another card of the same name.
+            // An entry may have got another name, or another NIC of the same name.
             for (name, link) in &mut state.links {
                 let Some(planned) = next.get(name) else { continue };
                 link.entry.clone_from(&planned.entry);
-                link.card.clone_from(&planned.card);
+                link.nic.clone_from(&planned.nic);
             }
             state.awaited = awaited;
             state.write(directory)?;
             return Ok(Outcome { problems, standing: Standing::of(&state) });
         }
-        if !adds_late_cards(&state, &next) && !self.may_lose_network(changes).await {
+        if !adds_late_nics(&state, &next) && !self.may_lose_network(changes).await {
             problems.push(
                 "network: the change needs a reboot, because this machine reads its root over the network"
                     .to_owned(),
@@ -206,7 +204,7 @@ impl Network {
         }
         let now = self.state()?;
         if now.base != state.base || now.links != state.links {
-            // The lease or a card has changed during the wait.
+            // The lease or a NIC has changed during the wait.
             return Box::pin(self.set(settings, changes)).await;
         }
         // A correction is judged together with the change that it corrects.
@@ -293,7 +291,7 @@ impl Network {
         !files.is_mounted()
     }
 
-    /// Changes the interfaces, and notifies the rest of the system. Returns the settings that cards rejected.
+    /// Changes the interfaces, and notifies the rest of the system. Returns the settings that NICs rejected.
     async fn change(&self, state: &mut State, next: Links) -> anyhow::Result<Vec<String>> {
         let has_manager = self.phase.get() != Phase::FirstStage;
         if has_manager {
@@ -324,8 +322,8 @@ impl Network {
     }
 }
 
-/// Whether `next` only adds cards whose drivers have loaded late. The first stage would have configured them at once.
-fn adds_late_cards(state: &State, next: &Links) -> bool {
+/// Whether `next` only adds NICs whose drivers have loaded late. The first stage would have configured them at once.
+fn adds_late_nics(state: &State, next: &Links) -> bool {
     let mut known = next.clone();
     known.retain(|name, _| state.links.contains_key(name));
     !state.awaited.is_empty() && steps(&state.links, &known).is_empty()

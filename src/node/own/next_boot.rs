@@ -1,4 +1,4 @@
-//! What this machine boots by kexec: the release that operators chose for it, and the kernel line.
+//! What this machine boots by kexec: the release that operators chose for it, and the kernel command line.
 //!
 //! Chooses the release, fetches its kernel and first stage, and writes the line. The caller loads it and reboots.
 //!
@@ -23,9 +23,9 @@ use machine::disk::slots::Slots;
 use model::families::Families;
 use model::foreign::{self, once};
 use model::identity::KeepIdentity;
-use model::kernel_line::installed::is_of_loader;
-use model::kernel_line::sealed::{self, NotEnrolled};
-use model::kernel_line::words;
+use model::kernel_cmdline::installed::is_of_loader;
+use model::kernel_cmdline::sealed::{self, NotEnrolled};
+use model::kernel_cmdline::words;
 use model::secure_boot::{self, SIGNED_KERNEL};
 use pxe::dhcp::host::Holding;
 use serde::{Deserialize, Serialize};
@@ -42,7 +42,7 @@ use crate::subjects::{ActiveSettings, KnownRelease, Member, NOT_KNOWN, Options, 
 const BLOBS_TIMEOUT: Duration = Duration::from_secs(120);
 /// Timeout of the whole request.
 pub const TIMEOUT: Duration = Duration::from_secs(240);
-/// Maximum length of the kernel line: `COMMAND_LINE_SIZE` of x86, less the terminating NUL.
+/// Maximum length of the kernel command line: `COMMAND_LINE_SIZE` of x86, less the terminating NUL.
 const MAX_LINE: usize = 2047;
 
 /// A release that is ready to boot.
@@ -62,7 +62,7 @@ pub struct NextBoot {
     pub kernel: StoredFile,
     /// The first stage.
     pub first_stage: StoredFile,
-    /// The kernel line.
+    /// The kernel command line.
     pub line: String,
     /// The root, if it is here. The load carries it into the new kernel if there is enough memory.
     #[serde(default)]
@@ -278,7 +278,7 @@ impl BootPlanner {
         })
     }
 
-    /// Returns the kernel line that a boot script would contain for this machine.
+    /// Returns the kernel command line that a boot script would contain for this machine.
     /// A site's lease names netmask and router. The line `booted` adds a failed enrolment, and a router that nothing names.
     pub(super) fn fresh_line(&self, id: ObjectId, release: &Release, booted: &str) -> anyhow::Result<String> {
         self.line_with(id, release, booted, &self.active_arguments()?)
@@ -344,7 +344,7 @@ impl BootPlanner {
             draw: 0,
             swarm_port: settings.swarm_port,
         };
-        let mut line = script.kernel_line(options.hardware_address(), &gateway_word(booted));
+        let mut line = script.kernel_cmdline(options.mac_address(), &gateway_word(booted));
         if let Some(reason) = NotEnrolled::on(booted) {
             line = format!("{line} {}", reason.argument());
         }
@@ -364,7 +364,7 @@ async fn disk_arguments(slots: Slots, id: ObjectId) -> anyhow::Result<String> {
     tokio::task::spawn_blocking(read).await?
 }
 
-/// Checks that the fabric has booted the machine with the kernel line `booted`, and that it can get another root.
+/// Checks that the fabric has booted the machine with the kernel command line `booted`, and that it can get another root.
 fn check_booted(booted: &str, has_slots: bool) -> anyhow::Result<()> {
     let words: Vec<_> = words(booted).collect();
     let keys: Vec<_> = words.iter().filter_map(|word| fabric_key(word)).collect();
@@ -397,7 +397,7 @@ fn gateway_word(booted: &str) -> String {
     words(booted).filter(is_gateway).last().unwrap_or_default().to_owned()
 }
 
-/// Returns the new kernel line: `fresh`.
+/// Returns the new kernel command line: `fresh`.
 /// If no boot script wrote the line `booted`, its other arguments come first, without those of the running release.
 fn next_line(booted: &str, release_words: &str, fresh: &str) -> String {
     let has = |name: &str| words(booted).any(|word| fabric_key(word).as_deref() == Some(name));

@@ -1,7 +1,7 @@
 //! Checks a signed image against the signed data. Any peer can give any signed image to any machine.
 //!
 //! Until then the node applies nothing to the machine. Afterwards PID 1 ends it, and starts either the next kernel, or
-//! another node with the completed kernel line.
+//! another node with the completed kernel command line.
 
 use std::time::Duration;
 
@@ -10,7 +10,7 @@ use fabric::id::{Hash, ObjectId};
 use fabric::trust::{Head, Release, SignedSettings};
 use linux::efi::Variables;
 use model::event::Event;
-use model::kernel_line::sealed;
+use model::kernel_cmdline::sealed;
 use model::secure_boot::{seal, signed_image_of};
 
 use super::firmware::is_revoked;

@@ -9,7 +9,7 @@ use machine::lazy_root::LazyFiles;
 use machine::soft_reboot::obstacles::{self, Blobs};
 use machine::soft_reboot::{self, Next};
 use model::event::{Event, Events};
-use model::kernel_line::{Parsed, sealed};
+use model::kernel_cmdline::{Parsed, sealed};
 use parking_lot::Mutex;
 
 use super::next_boot::{BootPlanner, NextBoot, StoredFile};

@@ -3,7 +3,7 @@
 //!
 //! An operator's computer is never changed: the task runs only on machines that the fabric booted.
 //!
-//! `SystemSync` reads `phase`, `own_settings`, `settings`, `services`, `lease`, `cards`, `firmware_problems` and `disk_problem`, and asks
+//! `SystemSync` reads `phase`, `own_settings`, `settings`, `services`, `lease`, `nics`, `firmware_problems` and `disk_problem`, and asks
 //! for packages and for the journal's forwarding. Each change goes through its trials, which ask for the network. It alone
 //! writes `configured`.
 
@@ -30,7 +30,7 @@ use machine::system::inquiry::Inquiry;
 use machine::system::live::{Runner, retry_pause};
 use model::drift::Difference;
 use model::event::{Event, Events};
-use model::kernel_line::{sealed, unknown};
+use model::kernel_cmdline::{sealed, unknown};
 use model::paths::replace_file;
 use nix::sys::statvfs::{FsFlags, statvfs};
 use operator::waves::settings_id;
@@ -49,7 +49,7 @@ use super::lease::is_outdated;
 use super::trial::{self, Trials};
 use crate::content::choice::Catalog;
 use crate::subjects::{
-    ActiveSettings, Cards, Configured, Options, Phase, Reader, Requests, Services, Shared, Writer,
+    ActiveSettings, Configured, Nics, Options, Phase, Reader, Requests, Services, Shared, Writer,
 };
 use crate::supervisor::{OnFailure, Stops, Task};
 
@@ -215,7 +215,7 @@ pub(crate) struct OwnSystem {
     pub(crate) catalog: Catalog,
     pub(crate) firmware_problems: Reader<Vec<String>>,
     pub(crate) disk_problem: Reader<Option<String>>,
-    pub(crate) cards: Reader<Cards>,
+    pub(crate) nics: Reader<Nics>,
     pub(crate) services: Reader<Services>,
     pub(crate) lease: Reader<Holding>,
     pub(crate) configured: Writer<Configured>,
@@ -254,7 +254,7 @@ impl OwnSystem {
         self.configured.update(|configured| configured.applied = None);
         let servers = self.lease.read(leased_servers);
         let is_known = self.is_known(settings);
-        let mut cards = self.cards.get();
+        let mut nics = self.nics.get();
         let footprint = self.footprint.apply(settings).filter(|_| !self.options.is_light());
         let is_replaced = || self.settings.until(|now| now.as_ref() != Some(settings));
         let mut network = tokio::select! {
@@ -270,9 +270,9 @@ impl OwnSystem {
         let mut was_waiting = false;
         loop {
             let Workers { runner, trials, network_requests, packages, journal } = workers;
-            let earlier = std::mem::replace(&mut cards, self.cards.get());
-            let has_problems = !network.is_empty() || !cards.problems.is_empty();
-            if has_problems && cards.present.iter().any(|card| !earlier.present.contains(card)) {
+            let earlier = std::mem::replace(&mut nics, self.nics.get());
+            let has_problems = !network.is_empty() || !nics.problems.is_empty();
+            if has_problems && nics.present.iter().any(|nic| !earlier.present.contains(nic)) {
                 network = trials.try_network(settings).await;
                 continue;
             }
@@ -287,7 +287,7 @@ impl OwnSystem {
             let mut problems = [
                 trials.problems(),
                 network.clone(),
-                cards.problems.clone(),
+                nics.problems.clone(),
                 written.problems.clone(),
                 runner.problems(),
             ]
@@ -378,7 +378,7 @@ impl OwnSystem {
                 () = sleep_until(written.retry.unwrap_or(settled)), if written.retry.is_some() => {
                     self.write_files(settings, workers, &mut written).await;
                 }
-                () = self.cards.until(|now| *now != cards) => {}
+                () = self.nics.until(|now| *now != nics) => {}
             }
         }
     }
@@ -425,7 +425,7 @@ impl OwnSystem {
         written.retry = (!is_complete).then(|| Instant::now() + retry_pause(written.attempts));
     }
 
-    /// Records the configured image and kernel arguments as those of this boot. The record is empty if the kernel line
+    /// Records the configured image and kernel arguments as those of this boot. The record is empty if the kernel command line
     /// of a network boot lacks these arguments.
     fn note_booted_with(&self, settings: &ActiveSettings, active: &ActiveSettings) -> anyhow::Result<()> {
         let line = sealed::booted(&self.options.state)?;
@@ -533,11 +533,11 @@ fn lacks_dhcp(network: &Interfaces) -> Option<String> {
     };
     let lacks = |interface: &Interface| {
         let mut addresses = interface.address.iter().flat_map(|addresses| &addresses.0);
-        // NetworkManager gets profiles for cards only.
-        let is_card = interface.on.is_none() && interface.bond.is_none() && interface.bridge != Some(true);
+        // NetworkManager gets profiles for NICs only.
+        let is_nic = interface.on.is_none() && interface.bond.is_none() && interface.bridge != Some(true);
         addresses.any(|address| *address == InterfaceAddress::Dhcp)
             && !is_enabled(NETWORKD)
-            && !(is_card && is_enabled(NETWORK_MANAGER))
+            && !(is_nic && is_enabled(NETWORK_MANAGER))
     };
     let (name, _) = network.iter().find(|(_, interface)| lacks(interface))?;
     Some(format!("network.{name}: no DHCP client manages it: set `units.systemd-networkd = \"enabled\"`"))

@@ -41,7 +41,7 @@ use crate::subjects::{ActiveSettings, Client, Link, Phase, Reader, Shared};
 /// The name of the one entry that stands for all interfaces. They depend on each other.
 const NETWORK: &str = "network";
 /// How long a running machine looks for a node with a large MTU. The others apply the same change at about the same time.
-const MTU_PATIENCE: Duration = Duration::from_secs(5);
+const MTU_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// What [`Trials`] reads and asks.
 #[derive(Clone)]
@@ -264,7 +264,7 @@ impl Trials {
             nodes.extend(others);
         }
         let smaller_mtu = self.smaller_mtu.filter(|_| is_new_network);
-        let patience = if phase.get() == Phase::FirstStage { Duration::ZERO } else { MTU_PATIENCE };
+        let timeout = if phase.get() == Phase::FirstStage { Duration::ZERO } else { MTU_TIMEOUT };
         let probe = async move {
             let had_link = has_link(&link.get().name);
             let answer = witnesses.ask_all(&nodes).await;
@@ -276,7 +276,7 @@ impl Trials {
                 _ => false,
             };
             let loses_large_packets = match smaller_mtu {
-                Some(mtu) if has_answer => witnesses.lose_large_packets(mtu, patience).await,
+                Some(mtu) if has_answer => witnesses.lose_large_packets(mtu, timeout).await,
                 _ => false,
             };
             let has_link = had_link && has_link(&link.get().name);

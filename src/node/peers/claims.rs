@@ -1,6 +1,6 @@
 //! Keeps a member that an operator has admitted from passing as another machine.
 //!
-//! A member describes itself, with a name and a hardware address. Only its key is proven, and the signed heads say for
+//! A member describes itself, with a name and a MAC address. Only its key is proven, and the signed heads say for
 //! which machine that is admitted. [`Claims`] reads `settings`, and lets the swarm correct each false description before
 //! any other task sees it. It writes no subject.
 
@@ -65,9 +65,9 @@ fn falsely_claimed<'a>(
     configuration: &'a Configuration,
     member: &'a MemberInfo,
 ) -> Option<&'a str> {
-    let by_card = configuration.name_of(member.mac.map(ClientKey::ethernet), None);
+    let by_nic = configuration.name_of(member.mac.map(ClientKey::ethernet), None);
     let by_name = configuration.lists(&member.name).then_some(member.name.as_str());
-    by_card.into_iter().chain(by_name).find(|claimed| is_false(heads, configuration, member.node, claimed))
+    by_nic.into_iter().chain(by_name).find(|claimed| is_false(heads, configuration, member.node, claimed))
 }
 
 /// Whether `node` is not the listed `machine`: another key is admitted for that, or this key for another listed machine.

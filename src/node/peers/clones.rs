@@ -1,8 +1,8 @@
-//! Finds out whether another running node has this node's key or its hardware address.
+//! Finds out whether another running node has this node's key or its MAC address.
 //!
 //! [`Clones`] reads `members`, `contradicted` and the topic of states. It alone writes its part of `faults`.
 //! The swarm finds a node with the same key.
-//! A member with the same hardware address may be this machine before its last reboot, so it counts only if it goes on
+//! A member with the same MAC address may be this machine before its last reboot, so it counts only if it goes on
 //! writing the machine's state.
 
 use std::collections::{BTreeMap, HashMap};
@@ -52,7 +52,7 @@ impl Task for Clones {
 }
 
 impl Clones {
-    /// Returns the address of a running member with this node's hardware address.
+    /// Returns the address of a running member with this node's MAC address.
     async fn same_mac(&self, nodes: &mut SameMacNodes) -> Option<Ipv4Addr> {
         let Mac(mac) = self.mac?;
         let members = self.members.get();
@@ -64,7 +64,7 @@ impl Clones {
     }
 }
 
-/// The live members with this node's hardware address: the latest state that each wrote, and how many were seen.
+/// The live members with this node's MAC address: the latest state that each wrote, and how many were seen.
 #[derive(Debug, Default)]
 struct SameMacNodes(BTreeMap<NodeId, (Vec<u8>, usize)>);
 

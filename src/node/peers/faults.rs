@@ -70,7 +70,7 @@ impl Report {
     }
 }
 
-/// The reports by author and hardware address. Clones share a key, so the author alone does not name the machine.
+/// The reports by author and MAC address. Clones share a key, so the author alone does not name the machine.
 #[derive(Debug, Default)]
 pub(crate) struct Reports(BTreeMap<NodeId, BTreeMap<Option<Mac>, Report>>);
 

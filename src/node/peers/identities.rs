@@ -41,7 +41,7 @@ fn own(options: &Options) -> Identity {
         } else {
             KeySource::Operator
         };
-        Identity { source, mac: options.hardware_address().to_owned(), ..Identity::default() }
+        Identity { source, mac: options.mac_address().to_owned(), ..Identity::default() }
     };
     machine::identity::read(&options.state).unwrap_or_else(assumed).sanitized()
 }

@@ -239,7 +239,7 @@ impl RolloutRequests {
         Ok(Reach::new(&self.swarm, self.holds.confirm(key).await))
     }
 
-    /// Returns the boots that running machines are in, by their hardware addresses.
+    /// Returns the boots that running machines are in, by their MAC addresses.
     pub(crate) async fn boots(&self) -> BTreeMap<String, u32> {
         let states = self.states.read().await;
         states.iter().filter_map(|(mac, known)| Some((mac.to_string(), known.state.run.boot()?))).collect()

@@ -19,7 +19,7 @@ use pxe::tftp::TftpServer;
 use tokio_util::sync::CancellationToken;
 
 use super::http::HttpService;
-use super::sockets::{Cards, Sockets};
+use super::sockets::{Nics, Sockets};
 use super::steps::Steps;
 use super::{dhcp, services};
 use crate::serve::site_server::SiteServer;
@@ -110,14 +110,14 @@ impl BootServices {
         let stop_tftp = CancellationToken::new();
         let stop_dhcp = CancellationToken::new();
         let files = Arc::clone(&self.files);
-        let cards = Cards::new(&link.name, self.options.role);
+        let nics = Nics::new(&link.name, self.options.role);
         let families = self.options.families;
         let steps = services::to_steps(self.steps.clone(), self.settings.clone());
-        let tftp = services::start_tftp(sockets, cards, families, files, steps, stop_tftp.clone())?;
+        let tftp = services::start_tftp(sockets, nics, families, files, steps, stop_tftp.clone())?;
         self.services.update(|services| services.tftp = Some(Shared(Arc::clone(tftp.counters()))));
         self.started = Some(Started { tftp, stop_tftp, stop_dhcp: stop_dhcp.clone() });
         if self.options.dhcp != DhcpMode::Off {
-            self.start_dhcp(cards, sockets, tasks, stop_dhcp).await?;
+            self.start_dhcp(nics, sockets, tasks, stop_dhcp).await?;
         }
         self.services.update(|services| services.serves_boot = true);
         let address = *self.http.ip();
@@ -169,7 +169,7 @@ impl BootServices {
 
     async fn start_dhcp(
         &mut self,
-        cards: Cards<'_>,
+        nics: Nics<'_>,
         sockets: &mut Sockets,
         tasks: &mut Supervisor,
         stop: CancellationToken,
@@ -192,7 +192,7 @@ impl BootServices {
         let config = Config { site_server, takeovers, ..identity.config(&settings, self.http.port()) };
         // If the standing changes meanwhile, the task `fitness` corrects it as soon as the service has started.
         let standing = if self.is_stopped() { Standing::Silent } else { self.fitness.read(|it| it.standing) };
-        let (handle, output) = dhcp::start(cards, config, standing, sockets, &self.swarm, &self.steps, stop)?;
+        let (handle, output) = dhcp::start(nics, config, standing, sockets, &self.swarm, &self.steps, stop)?;
         tasks.spawn(output);
         handle.merge(std::mem::take(&mut self.inherited)).await?;
         let dhcp = Shared::new(Dhcp { handle, identity });

@@ -22,7 +22,7 @@ use crate::topic::{self, DEVICE_ADDRESSES};
 /// Name of a record in errors.
 const RECORD: &str = "address of a device";
 
-/// The hardware address and the IP address of each device, by its name.
+/// The MAC address and the IP address of each device, by its name.
 pub(crate) type Devices = BTreeMap<String, (ClientKey, Ipv4Addr)>;
 
 pub(crate) struct DeviceAddresses {

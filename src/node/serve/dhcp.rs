@@ -19,7 +19,7 @@ use tokio::sync::broadcast::Receiver;
 use tokio::sync::broadcast::error::TryRecvError;
 use tokio_util::sync::CancellationToken;
 
-use super::sockets::{Cards, SocketRole, Sockets};
+use super::sockets::{Nics, SocketRole, Sockets};
 use super::step::Step;
 use super::steps::Steps;
 use crate::subjects::Member;
@@ -36,7 +36,7 @@ pub(crate) fn member_id(node: NodeId) -> MemberId {
 
 /// Starts the service, without leases. Returns it with the task that must run beside it.
 pub(super) fn start(
-    cards: Cards<'_>,
+    nics: Nics<'_>,
     config: Config,
     standing: Standing,
     sockets: &mut Sockets,
@@ -47,7 +47,7 @@ pub(super) fn start(
     let me = member_id(swarm.node());
     let inherited = sockets.take_dhcp();
     let (handle, leases, stages) =
-        driver::start_on_cards(cards.interface, cards.others, config, me, standing, inherited, &stop)?;
+        driver::start_on_nics(nics.interface, nics.others, config, me, standing, inherited, &stop)?;
     if let Some(bound) = handle.sockets() {
         keep(sockets, bound).context("cannot duplicate a socket")?;
     }

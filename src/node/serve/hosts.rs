@@ -57,7 +57,7 @@ pub(crate) async fn host_at(services: &Reader<Services>, address: Ipv4Addr) -> H
     neighbour_at(address).await.map_or(Host::Unknown, Host::Neighbour)
 }
 
-/// The flags of an ARP entry whose host does not answer. It still has the last hardware address.
+/// The flags of an ARP entry whose host does not answer. It still has the last MAC address.
 const INCOMPLETE: &str = "0x0";
 
 /// Finds the MAC address of the host at `address`, if that is on this node's link and has talked to it lately.
@@ -66,7 +66,7 @@ pub(super) async fn neighbour_at(address: Ipv4Addr) -> Option<Mac> {
     mac_at(&table, address)
 }
 
-/// Looks `address` up in the kernel's ARP table, whose columns begin with address, type, flags and hardware address.
+/// Looks `address` up in the kernel's ARP table, whose columns begin with address, type, flags and MAC address.
 fn mac_at(table: &str, address: Ipv4Addr) -> Option<Mac> {
     for line in table.lines() {
         let columns: Vec<&str> = line.split_whitespace().collect();

@@ -48,7 +48,7 @@ pub(crate) struct HttpService {
     current: Listener,
     /// The servers on earlier ports, each with the time at which it closes.
     earlier: Vec<(Listener, Instant)>,
-    /// The port of the configuration. Until that has arrived, it is the port of the kernel line.
+    /// The port of the configuration. Until that has arrived, it is the port of the kernel command line.
     chosen: u16,
     /// Why the service is not on that port, and when it tries again.
     failure: Option<(String, Instant)>,

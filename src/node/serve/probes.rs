@@ -28,6 +28,6 @@ pub(super) fn is_probe(name: &str) -> bool {
         || ENDS.iter().any(|end| file.ends_with(end))
         || NAMES.contains(&file)
         || PLATFORMS.contains(&directory) && !PROGRAMS.iter().any(|end| file.ends_with(end))
-        // pxelinux tries the machine's UUID, its hardware address, and ever shorter parts of its address first.
+        // pxelinux tries the machine's UUID, its MAC address, and ever shorter parts of its address first.
         || directory == "pxelinux.cfg" && file != "default"
 }

@@ -1,6 +1,6 @@
 //! The progress of the machines that boot from this node.
 //!
-//! Combines the [steps](Step) of the services: DHCP has a machine's hardware address, class and address; the file
+//! Combines the [steps](Step) of the services: DHCP has a machine's MAC address, class and address; the file
 //! services have the files that went to that address; the swarm has the new node. Each step becomes an event that names
 //! the machine.
 //! No I/O: [`steps`](super::steps) is the task.

@@ -34,7 +34,7 @@ pub(crate) enum Route<'a> {
     Blob(&'a str),
     /// Nothing: a machine reports the progress of its first stage.
     Report,
-    /// The log of a failed boot of the machine with this hardware address, for other nodes.
+    /// The log of a failed boot of the machine with this MAC address, for other nodes.
     BootLog(&'a str),
     /// A request from or to a machine that is no member yet.
     Applicant(&'a str),
@@ -194,7 +194,9 @@ mod tests {
 
     #[test]
     fn the_reference_lists_every_route() {
-        let rows = include_str!("../../../docs/10-reference/04-routes.md").lines().filter(|line| line.starts_with("| `/"));
+        let rows = include_str!("../../../docs/10-reference/04-routes.md")
+            .lines()
+            .filter(|line| line.starts_with("| `/"));
         let mut listed = [false; 18];
         for row in rows {
             for name in row.split(" | ").next().unwrap().split('`').skip(1).step_by(2) {

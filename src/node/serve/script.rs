@@ -1,7 +1,7 @@
 //! Renders the iPXE boot script from plain values.
 //!
 //! The script names several peers and tries them in turn until one boots the machine. It puts all that the first stage
-//! needs on the kernel line, so that Linux need not wait for DHCP.
+//! needs on the kernel command line, so that Linux need not wait for DHCP.
 //!
 //! - Round 0: a busy peer answers 503 at once, and the script goes on to the next peer.
 //! - Round 1: the client waits briefly for its turn (`?wait=`) at one of the peers. After it the script requests a new
@@ -27,7 +27,7 @@ use fabric::trust::Arch;
 use linux::initrd::RETAIN;
 use model::crowd::script::{MAX_SCRIPT_PEERS, RACK_WAIT, WAITING_ROUND, pause_after, wait_at};
 use model::families::Families;
-use model::kernel_line::{ALWAYS, appendable, network_arguments, sets, unknown};
+use model::kernel_cmdline::{ALWAYS, appendable, network_arguments, sets, unknown};
 use model::secure_boot::SHIM;
 use pxe::http::{LONGEST_WAIT, NO_PROGRESS};
 
@@ -56,7 +56,7 @@ const ASKS_LOADER: [u32; 2] = [5, 8];
 /// The first kernel that shows a retained initramfs on every architecture.
 const SHOWS_INITRD: [u32; 2] = [6, 8];
 
-/// A longer kernel line gets no optional arguments: with them and iPXE's settings it might exceed the kernel's 2048 bytes.
+/// A longer kernel command line gets no optional arguments: with them and iPXE's settings it might exceed the kernel's 2048 bytes.
 const LONG_LINE: usize = 1900;
 
 /// The values in a script.
@@ -120,7 +120,7 @@ impl Script<'_> {
         request_script(&mut text, &peers);
         let _ = writeln!(text, "goto r{}p0", ROUNDS - 1);
         let wait = LONGEST_WAIT.as_secs();
-        let line = format!("{} {LEASED_ADDRESS}", self.kernel_line("${netX/mac}", LEASED_GATEWAY));
+        let line = format!("{} {LEASED_ADDRESS}", self.kernel_cmdline("${netX/mac}", LEASED_GATEWAY));
         let has_room = line.len() <= LONG_LINE;
         let line = self.retaining(line);
         let _ = writeln!(text, ":load\nimgfree");
@@ -209,11 +209,11 @@ impl Script<'_> {
         }
     }
 
-    /// Renders the kernel line of the machine with hardware address `mac`, without `initrd=`.
+    /// Renders the kernel command line of the machine with MAC address `mac`, without `initrd=`.
     ///
     /// `leased` is the argument that names the router where the configuration does not: `bootfabric.gateway=10.77.0.1`,
     /// or empty.
-    pub(crate) fn kernel_line(&self, mac: &str, leased: &str) -> String {
+    pub(crate) fn kernel_cmdline(&self, mac: &str, leased: &str) -> String {
         let peers = self.peers.iter().take(MAX_SCRIPT_PEERS);
         let hosts: Vec<_> = peers.map(SocketAddr::ip).collect();
         let http_port = self.peers.first().map_or(80, SocketAddr::port);
@@ -324,7 +324,7 @@ mod tests {
                 swarm_port: 65_535,
                 ..make(0)
             };
-            let own = script.kernel_line("52:54:00:00:00:01", "");
+            let own = script.kernel_cmdline("52:54:00:00:00:01", "");
             let line = format!("kernel initrd=first-stage {own} bootfabric.address=192.168.100.100/22");
             assert!(line.len() <= 2047, "{families}: {}", line.len());
         }
@@ -467,7 +467,7 @@ mod tests {
             let script =
                 Script { families, peers: peers.clone(), gateway: Some([10, 77, 0, 9].into()), ..make(0) };
             assert!(script.render().contains("set base http://[2001:db8:6::a4e:2]:80/boot/"));
-            let parsed = model::kernel_line::Parsed::read(&script.kernel_line("52:54:00:00:00:01", ""));
+            let parsed = model::kernel_cmdline::Parsed::read(&script.kernel_cmdline("52:54:00:00:00:01", ""));
             assert_eq!((parsed.errors, parsed.unknown, parsed.line.families()), (vec![], vec![], families));
             parsed.line
         };
@@ -489,8 +489,8 @@ mod tests {
         let mut script = make(1);
         let (line, asked) = line_of(&script);
         assert!(asked && line.contains("bootfabric.peers=10.77.0.1 ${via} bootfabric.name=n1"), "{line}");
-        assert!(!script.kernel_line("", "").contains("gateway"));
-        let kept = script.kernel_line("", "bootfabric.gateway=10.77.0.8");
+        assert!(!script.kernel_cmdline("", "").contains("gateway"));
+        let kept = script.kernel_cmdline("", "bootfabric.gateway=10.77.0.8");
         assert!(kept.contains(" bootfabric.gateway=10.77.0.8 "), "{kept}");
 
         script.gateway = Some([10, 77, 0, 9].into());
@@ -504,14 +504,18 @@ mod tests {
     #[test]
     fn the_first_stage_reads_its_arguments_behind_any_of_the_release() {
         for cmdline in ["quiet -- single", "quiet a=\"b"] {
-            let line = Script { cmdline, ..make(1) }.kernel_line("52:54:00:00:00:01", "");
-            assert_eq!(model::kernel_line::Parsed::read(&line).line.release, Some(make(1).release), "{line}");
+            let line = Script { cmdline, ..make(1) }.kernel_cmdline("52:54:00:00:00:01", "");
+            assert_eq!(
+                model::kernel_cmdline::Parsed::read(&line).line.release,
+                Some(make(1).release),
+                "{line}"
+            );
         }
     }
 
     #[test]
     fn a_panic_reboots_the_machine_unless_the_operator_wants_otherwise() {
-        let line = Script { cmdline: "panic=0", ..make(1) }.kernel_line("", "");
+        let line = Script { cmdline: "panic=0", ..make(1) }.kernel_cmdline("", "");
         let last = line.split(' ').rfind(|word| word.starts_with("panic="));
         assert!(line.starts_with("panic=30 ") && last == Some("panic=0"), "{line}");
     }
@@ -539,7 +543,7 @@ mod tests {
             Script { cmdline: "bootfabric.disk=serial:A", more_args: "bootfabric.disk-wipe=yes", ..make(1) };
         let unknown = Script { is_known: false, ..known.clone() };
         assert!(known.render().contains(" bootfabric.disk=serial:A bootfabric.disk-wipe=yes "));
-        for text in [unknown.render(), unknown.render_for_grub(), unknown.kernel_line("", "")] {
+        for text in [unknown.render(), unknown.render_for_grub(), unknown.kernel_cmdline("", "")] {
             assert!(!text.contains("bootfabric.disk"), "{text}");
         }
     }
@@ -547,6 +551,6 @@ mod tests {
     #[test]
     fn a_key_inside_another_argument_does_not_replace_the_name() {
         let script = Script { name: Some("n1"), more_args: "old-bootfabric.name=n2", ..make(1) };
-        assert!(script.kernel_line("", "").contains(" bootfabric.name=n1"));
+        assert!(script.kernel_cmdline("", "").contains(" bootfabric.name=n1"));
     }
 }

@@ -20,7 +20,7 @@ use tokio_util::sync::CancellationToken;
 
 use super::hosts::number_of;
 use super::route::{BUSY, CLOCK, DIAGNOSTICS, DIFFERENCES, HARDWARE, SPEED_SAMPLE, SPEED_TEST};
-use super::sockets::{Cards, SocketRole, Sockets, bind_tftp};
+use super::sockets::{Nics, SocketRole, Sockets, bind_tftp};
 use super::step::{Step, Transfer};
 use super::steps::Steps;
 use crate::subjects::{ActiveSettings, Reader, Shared};
@@ -86,19 +86,19 @@ impl Http {
     }
 }
 
-/// Starts TFTP on `cards`.
+/// Starts TFTP on `nics`.
 pub(crate) fn start_tftp(
     sockets: &mut Sockets,
-    cards: Cards<'_>,
+    nics: Nics<'_>,
     families: Families,
     files: Arc<dyn BootFiles>,
     events: EventSink,
     stop: CancellationToken,
 ) -> anyhow::Result<TftpServer> {
     let adopt = |socket: OwnedFd| UdpSocket::from_std(socket.into());
-    let socket = sockets.obtain(SocketRole::Tftp, adopt, || bind_tftp(cards.interface, families))?;
+    let socket = sockets.obtain(SocketRole::Tftp, adopt, || bind_tftp(nics.interface, families))?;
     let config = TftpConfig { events, ..TftpConfig::default() };
-    TftpServer::serve_on_cards(socket, cards.others, files, config, stop)
+    TftpServer::serve_on_nics(socket, nics.others, files, config, stop)
         .context("cannot start the TFTP service")
 }
 

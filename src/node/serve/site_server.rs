@@ -1,6 +1,6 @@
 //! Remembers the site's DHCP server, so that a node which starts before that server does not take its place.
 //!
-//! The file is beside the content of the store. It concerns one card on one network: no backup and no copy contains it.
+//! The file is beside the content of the store. It concerns one NIC on one network: no backup and no copy contains it.
 
 use std::io::ErrorKind;
 use std::path::Path;
@@ -15,7 +15,7 @@ use serde::{Deserialize, Serialize};
 /// The server that a node has yielded to.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct SiteServer {
-    /// The node's card.
+    /// The node's NIC.
     pub mac: Mac,
     /// What the server has offered it.
     pub offer: ServerOffer,
@@ -24,7 +24,7 @@ pub(crate) struct SiteServer {
 }
 
 impl SiteServer {
-    /// Returns the offer that the card `mac` remembers, unless operators have asked for more `takeovers` since.
+    /// Returns the offer that the NIC `mac` remembers, unless operators have asked for more `takeovers` since.
     #[must_use]
     pub(crate) fn offer(store: &Path, mac: Mac, takeovers: u64) -> Option<ServerOffer> {
         Self::read(store).filter(|known| known.mac == mac && known.takeovers >= takeovers).map(|it| it.offer)
@@ -47,7 +47,7 @@ impl SiteServer {
             .with_context(|| format!("cannot write {}", path.display()))
     }
 
-    /// Removes what the card `mac` remembers.
+    /// Removes what the NIC `mac` remembers.
     ///
     /// # Errors
     /// If the file cannot be removed.

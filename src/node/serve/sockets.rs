@@ -11,7 +11,7 @@ use model::ports::bulk_port;
 use pxe::bind::{self, BindError, Transport};
 use pxe::dhcp::driver::Sockets as DhcpSockets;
 use pxe::dhcp::interface::Interface;
-use pxe::other_cards::OtherCards;
+use pxe::other_nics::OtherNics;
 use serde::{Deserialize, Serialize};
 use tokio::net::UdpSocket;
 
@@ -216,19 +216,18 @@ impl Sockets {
     }
 }
 
-/// The cards on which the boot services answer.
+/// The NICs on which the boot services answer.
 #[derive(Debug, Clone, Copy)]
-pub(crate) struct Cards<'a> {
+pub(crate) struct Nics<'a> {
     /// The interface that has the node's address.
     pub(super) interface: &'a str,
-    pub(super) others: OtherCards,
+    pub(super) others: OtherNics,
 }
 
-impl<'a> Cards<'a> {
+impl<'a> Nics<'a> {
     pub(super) fn new(interface: &'a str, role: Role) -> Self {
-        // An operator may run a second `up` on a card without an address.
-        let others =
-            if role.owns_machine() { OtherCards::SameSubnetOrUnused } else { OtherCards::SameSubnet };
+        // An operator may run a second `up` on a NIC without an address.
+        let others = if role.owns_machine() { OtherNics::SameSubnetOrUnused } else { OtherNics::SameSubnet };
         Self { interface, others }
     }
 }

@@ -81,12 +81,12 @@ impl Startup {
 
     /// Finds the interface that has the node's address: another process may have renamed it, or moved the address.
     pub(super) fn find_interface(&mut self) -> anyhow::Result<()> {
-        // The state comes first, because the ports of a bond have the same hardware address.
+        // The state comes first, because the ports of a bond have the same MAC address.
         if let Some(mut network) = network::State::read(&self.config.state) {
             let address = network.base.families.main(network.base.address.addr());
             let has_address = std::net::UdpSocket::bind((address, 0)).is_ok();
             if self.role.configures_system() && !(has_address && interface::has_link(network.interface())) {
-                // The network card may have returned while no node ran, and no node can start without the address.
+                // The NIC may have returned while no node ran, and no node can start without the address.
                 network.repair(&mut Attempts::default(), Duration::ZERO, false)?;
                 network.write(&self.config.state)?;
             }
@@ -96,10 +96,9 @@ impl Startup {
                 self.config.address = Some(network.base.address);
                 self.config.families = network.base.families;
             }
-        } else if interface::hardware_address(&self.config.interface).is_ok_and(|mac| mac == self.config.mac)
-        {
-            // The interface stays the same. A bridge or a VLAN has the same hardware address as the interface below it.
-        } else if let Some(name) = interface::by_hardware_address(&self.config.mac)? {
+        } else if interface::mac_address(&self.config.interface).is_ok_and(|mac| mac == self.config.mac) {
+            // The interface stays the same. A bridge or a VLAN has the same MAC address as the interface below it.
+        } else if let Some(name) = interface::by_mac_address(&self.config.mac)? {
             self.config.interface = name;
         }
         Ok(())

@@ -8,7 +8,7 @@ use config::network::links::Route;
 use ipnet::Ipv4Net;
 use machine::network::netlink::{self, LinkIndex};
 use machine::network::{State, gateway};
-use model::kernel_line::Parsed;
+use model::kernel_cmdline::Parsed;
 use model::node_options::NodeConfig;
 use operator::home::address::LastAddress;
 
@@ -21,9 +21,9 @@ fn last(config: &NodeConfig) -> Option<LastAddress> {
 
 /// Returns the addresses that the machine should have, the best first.
 pub(super) fn addresses(config: &NodeConfig, configuration: &Configuration) -> Vec<Ipv4Net> {
-    let of_card = config.mac.parse().ok().and_then(|card| configuration.reserved(card));
+    let of_nic = config.mac.parse().ok().and_then(|nic| configuration.reserved(nic));
     let name = name_in(configuration, &config.mac);
-    let fixed = of_card.or_else(|| configuration.addresses_of(&name?).first().copied());
+    let fixed = of_nic.or_else(|| configuration.addresses_of(&name?).first().copied());
     let fixed = fixed.and_then(|address| Ipv4Net::new(address, configuration.prefix_of(address)).ok());
     preferred(fixed, last(config).map(|last| last.address))
 }

@@ -171,7 +171,9 @@ fn bind_http(startup: &mut Startup, address: IpAddr, wanted: u16) -> anyhow::Res
             Ok(port)
         }
         Err(error) if matches!(error.downcast_ref(), Some(BindError::InUse { .. })) => {
-            anyhow::bail!("{error}, with `http-port` in the configuration (docs/04-networking/04-racks.md)")
+            anyhow::bail!(
+                "{error}, with `http-port` in the configuration (docs/04-networking/07-firewalls.md)"
+            )
         }
         bound => bound,
     }
@@ -204,7 +206,7 @@ fn update_rack_and_last_address(
     if !role.starts_from_disk() {
         return;
     }
-    // An installed machine has the kernel line of its installation, and may have been moved since.
+    // An installed machine has the kernel command line of its installation, and may have been moved since.
     let may_follow = config.rack.is_empty() || role.serves_first_stage() && racks::is_default(&config.rack);
     if may_follow
         && let Some(settings) = settings

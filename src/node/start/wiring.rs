@@ -73,7 +73,7 @@ pub(super) async fn start(mut startup: Startup, events: &Events) -> anyhow::Resu
     let upload = Some(jobs.combined(limits.upload_limit));
     let bounds = Bounds { limits, upload, sent: Arc::default() };
     let me = describe(&startup, &options, http, own_swarm_port);
-    let hardware = Local::new(&startup.config.interface, options.hardware_address());
+    let hardware = Local::new(&startup.config.interface, options.mac_address());
     let recorder = Recorder { records: events.subscribe(), journal: Journal::default() };
     let diagnostics = diagnostics::Own {
         options: Arc::clone(&options),

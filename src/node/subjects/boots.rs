@@ -113,7 +113,7 @@ impl Boots {
 /// A machine that boots from this node.
 #[derive(Debug, Clone, Serialize, Deserialize)]
 pub struct BootStatus {
-    /// Its hardware address.
+    /// Its MAC address.
     pub mac: String,
     /// Its DHCP client class.
     pub class: String,

@@ -13,7 +13,7 @@ pub(crate) enum FaultSource {
     Damage,
     /// The node sends too slowly.
     Speed,
-    /// Another node has this node's hardware address or key.
+    /// Another node has this node's MAC address or key.
     Clones,
     /// The node's clock is far from those of most other nodes.
     Clock,

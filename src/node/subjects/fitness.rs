@@ -68,7 +68,7 @@ pub(crate) enum Fault {
         /// The rate that the node has measured.
         bytes_per_second: u64,
     },
-    /// Another running node has this node's hardware address.
+    /// Another running node has this node's MAC address.
     SameMac {
         /// The address of that node.
         other: Ipv4Addr,
@@ -107,7 +107,7 @@ pub(crate) enum Fault {
     },
     /// A device on the node's switch answers ARP for every address.
     ProxyArp {
-        /// The device's hardware address.
+        /// The device's MAC address.
         device: [u8; 6],
     },
     /// The site's DHCP server has not given the node a lease since the node started.

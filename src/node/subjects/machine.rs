@@ -64,8 +64,8 @@ impl Link {
 
 /// The result of the last comparison of the machine's network with the kernel.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
-pub(crate) struct Cards {
-    /// All cards, also those that no entry names.
+pub(crate) struct Nics {
+    /// All NICs, also those that no entry names.
     pub(crate) present: Vec<Port>,
     /// The settings that could not be restored.
     pub(crate) problems: Vec<String>,

@@ -13,7 +13,7 @@ use ipnet::{IpNet, Ipv4Net};
 use linux::mac::Mac;
 use machine::lazy_root::{LazyFiles, LazyMode};
 use model::families::Families;
-use model::kernel_line::sealed;
+use model::kernel_cmdline::sealed;
 use model::node_options::{DhcpMode, NodeConfig};
 use model::root_memory;
 use pxe::dhcp::config::MachineId;
@@ -30,7 +30,7 @@ const KEY_FILE: &str = "node.key";
 /// The UUID that the machine's firmware reports.
 const UUID_FILE: &str = "/sys/class/dmi/id/product_uuid";
 
-/// Returns the name that `configuration` gives this machine, whose boot card has the hardware address `mac`.
+/// Returns the name that `configuration` gives this machine, whose boot NIC has the MAC address `mac`.
 pub(crate) fn name_in(configuration: &Configuration, mac: &str) -> Option<String> {
     configuration.name_of(mac.parse().ok(), machine_id()).map(str::to_owned)
 }
@@ -48,7 +48,7 @@ pub(crate) struct Options {
     pub(crate) node: NodeId,
     pub(crate) name: String,
     pub(crate) role: Role,
-    /// The hardware address of the boot link; `None` if it is not an Ethernet one.
+    /// The MAC address of the boot link; `None` if it is not an Ethernet one.
     pub(crate) mac: Option<Mac>,
     /// The node's address. It can move to another [interface](super::Link), but never changes: with a new lease
     /// the node starts again.
@@ -157,8 +157,8 @@ impl Options {
         self.config.files.is_some()
     }
 
-    /// Returns the hardware address as text, of whatever kind it is.
-    pub(crate) fn hardware_address(&self) -> &str {
+    /// Returns the MAC address as text, of whatever kind it is.
+    pub(crate) fn mac_address(&self) -> &str {
         &self.config.mac
     }
 
@@ -244,9 +244,6 @@ mod tests {
             it.configures = false;
             it.mac = "00:01".into();
         });
-        assert_eq!(
-            (laptop.role.owns_machine(), laptop.mac, laptop.hardware_address()),
-            (false, None, "00:01")
-        );
+        assert_eq!((laptop.role.owns_machine(), laptop.mac, laptop.mac_address()), (false, None, "00:01"));
     }
 }

@@ -57,7 +57,7 @@ pub fn loader_names(name: &str) -> impl Iterator<Item = &str> {
     names.into_iter().chain(without_suffix)
 }
 
-/// Whether a directory is a hardware address, `52:54:00:…` or `01-52-54-00-…`, or a serial number of eight digits.
+/// Whether a directory is a MAC address, `52:54:00:…` or `01-52-54-00-…`, or a serial number of eight digits.
 fn is_machine(directory: &str) -> bool {
     let bytes: Vec<_> = directory.split([':', '-']).collect();
     let all_hex = bytes.iter().all(|byte| !byte.is_empty() && byte.bytes().all(|c| c.is_ascii_hexdigit()));

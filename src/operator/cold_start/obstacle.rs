@@ -26,8 +26,8 @@ pub enum Obstacle {
     },
     /// The list is to admit the machine, and has no membership for it.
     NoMembership,
-    /// The list is to admit the machine, and has another hardware address for it.
-    OtherCard,
+    /// The list is to admit the machine, and has another MAC address for it.
+    OtherNic,
     /// An operator would have to admit the machine.
     NotAdmitted,
     /// The machine would get no version, for this reason.
@@ -55,7 +55,8 @@ pub enum ObstacleKind {
     PoolTooSmall,
     NoLoader,
     NoMembership,
-    OtherCard,
+    #[serde(rename = "other-card")]
+    OtherNic,
     NotAdmitted,
     NoVersion,
     VersionGone,
@@ -80,7 +81,7 @@ impl Obstacle {
             Self::PoolTooSmall(_) => ObstacleKind::PoolTooSmall,
             Self::NoLoader { .. } => ObstacleKind::NoLoader,
             Self::NoMembership => ObstacleKind::NoMembership,
-            Self::OtherCard => ObstacleKind::OtherCard,
+            Self::OtherNic => ObstacleKind::OtherNic,
             Self::NotAdmitted => ObstacleKind::NotAdmitted,
             Self::NoVersion(_) => ObstacleKind::NoVersion,
             Self::VersionGone(_) => ObstacleKind::VersionGone,
@@ -106,7 +107,7 @@ impl Obstacle {
                 format!("would get no boot file as a {class} client, because no node has the loader `{file}`")
             }
             Self::NoMembership => "would not be admitted, because the list's membership is missing".to_owned(),
-            Self::OtherCard => "would not be admitted, because the list has another MAC address".to_owned(),
+            Self::OtherNic => "would not be admitted, because the list has another MAC address".to_owned(),
             Self::NotAdmitted => "would wait for `bootfabric member admit`".to_owned(),
             Self::NoVersion(why) => format!("would find no version: {why}"),
             Self::VersionGone(label) => format!("would not find {label}, which a rollout has chosen"),
@@ -132,7 +133,7 @@ impl Obstacle {
                 "Correct `loaders` in the configuration, or supply the file with `up --files` or `image build --loader`"
             }
             Self::NoMembership => "Run `bootfabric config set` again",
-            Self::OtherCard => "Correct `mac` in the configuration",
+            Self::OtherNic => "Correct `mac` in the configuration",
             Self::VersionGone(_) => "`bootfabric image release NAME@VERSION --all` chooses another version",
             Self::Stranded(_) => "Reset each machine",
             Self::UndoneEntries => "Correct the entries that `bootfabric config status` names",
@@ -152,7 +153,7 @@ impl Obstacle {
     /// Whether the machine would wait to be admitted.
     #[must_use]
     pub fn is_about_admission(&self) -> bool {
-        matches!(self, Self::NoMembership | Self::OtherCard | Self::NotAdmitted)
+        matches!(self, Self::NoMembership | Self::OtherNic | Self::NotAdmitted)
     }
 
     /// Whether the obstacle stops a reboot even if no node has to answer DHCP, as with kexec.

@@ -53,7 +53,7 @@ pub fn report<'a>(machines: &'a [Machine], prospects: &[Prospect<'_>], service: 
             | Obstacle::Defect(_)
             | Obstacle::UndoneEntries => is_expected,
             // One that is offline may have been replaced.
-            Obstacle::OtherCard => machine.is_online,
+            Obstacle::OtherNic => machine.is_online,
             Obstacle::Stranded(_) => true,
         };
         let own = prospect.obstacles.iter().filter(needs_person);

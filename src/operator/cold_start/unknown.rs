@@ -2,7 +2,7 @@
 
 use std::fmt;
 
-use model::kernel_line::unknown::installs;
+use model::kernel_cmdline::unknown::installs;
 use model::names::split;
 use model::{arch, foreign};
 

@@ -16,7 +16,7 @@ const FILE: &str = "address.json";
 /// The network settings that a machine had last.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub struct LastAddress {
-    /// The card that had these settings.
+    /// The NIC that had these settings.
     pub mac: Mac,
     /// The machine's address.
     pub address: Ipv4Net,
@@ -28,7 +28,7 @@ pub struct LastAddress {
 }
 
 impl LastAddress {
-    /// Reads them from the directory of a `store`; `None` if they are missing or damaged, or belong to another card.
+    /// Reads them from the directory of a `store`; `None` if they are missing or damaged, or belong to another NIC.
     #[must_use]
     pub fn read(store: &Path, mac: Mac) -> Option<Self> {
         serde_json::from_slice::<Self>(&std::fs::read(store.join(FILE)).ok()?)

@@ -62,13 +62,13 @@ impl Judge<'_> {
         new.target_candidate().map_or(Ok(()), |proposal| self.settings(object_id(proposal.settings).0))
     }
 
-    /// Returns the name of a machine in a rollout; its hardware address if it has none.
+    /// Returns the name of a machine in a rollout; its MAC address if it has none.
     fn name_of(&self, mac: rollout::Mac) -> String {
-        let cards = || self.before.configuration.by_hardware();
-        let listed = cards().find(|(key, _)| key.mac() == Some(mac)).map(|(_, name)| name.to_owned());
+        let nics = || self.before.configuration.by_hardware();
+        let listed = nics().find(|(key, _)| key.mac() == Some(mac)).map(|(_, name)| name.to_owned());
         let seen = || self.view.machines.iter().find(|it| it.mac.is_some_and(|own| own.0 == mac));
         // The configuration may have given its last name to other hardware.
-        let is_own = |label: &String| cards().all(|(_, name)| name != label);
+        let is_own = |label: &String| nics().all(|(_, name)| name != label);
         listed
             .or_else(|| Some(seen()?.label()).filter(is_own))
             .unwrap_or_else(|| linux::mac::Mac(mac).to_string())

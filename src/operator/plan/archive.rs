@@ -5,9 +5,9 @@ use model::version::PREVIOUS_EDITION;
 
 use crate::obsolete;
 use crate::plan::old_programs;
-use crate::plan::{Decided, Mandate, Outcome, Plan, Planner};
+use crate::plan::{CommitAction, Decided, Outcome, Plan, Planner};
 use crate::publish::{Fabric, Publication};
-use crate::view::{Sight, View};
+use crate::view::{ClusterView, View};
 
 /// Minimum number of dead heads for an archive. Each command verifies every head and every archive.
 const ENOUGH: usize = 256;
@@ -36,12 +36,12 @@ pub(super) fn archive(planner: &Planner<'_>) -> Decided {
     let archives = Heads::archive(planner.key()?, dead, now)?;
     let publication =
         Publication { heads: archives.into_iter().map(Vec::from).collect(), ..Publication::default() };
-    Ok((Plan::on_purpose(view, publication).under(Mandate::Rule).unless_empty(), Outcome::Plain))
+    Ok((Plan::on_purpose(view, publication).under(CommitAction::Rule).unless_empty(), Outcome::Plain))
 }
 
 /// Says what to do if a node may be too old for archives. Such a node would restore withdrawn heads.
 fn obstacle(view: &View<'_>) -> Option<String> {
-    if matches!(view.sight, Sight::CutOff | Sight::NoNode) {
+    if matches!(view.sight, ClusterView::CutOff | ClusterView::NoNode) {
         return Some("sign a change beside a node that has peers".to_owned());
     }
     let old = old_programs::older_than(PREVIOUS_EDITION, view, view.choices().ok())?;

@@ -16,7 +16,7 @@ use crate::machines::{Machine, Stage, check_arch};
 use crate::marks::{self, Kind, Skipped};
 use crate::orders::{self, Rejoined};
 use crate::plan::{
-    Decided, Effect, Harm, Mandate, Names, Outcome, Plan, Planner, Question, Setback, effects,
+    CommitAction, Decided, Effect, Harm, Names, Outcome, Plan, Planner, Question, Regression, effects,
 };
 use crate::policy::may_skip;
 use crate::publish::{Fabric, Intent};
@@ -143,7 +143,7 @@ fn awaited<'a>(known: &'a RolloutStatus, marked: &[&str], kind: Option<Kind>) ->
 pub(super) fn power(planner: &Planner<'_>, request: &Power) -> Decided {
     let view = planner.view;
     let machines = view.select(&request.range, std::iter::empty())?;
-    let mut plan = Plan::nothing().under(Mandate::Switching(machines.clone()));
+    let mut plan = Plan::nothing().under(CommitAction::Switching(machines.clone()));
     if let Switch::Cycle(_) = request.switch {
         plan.effects = power_cycle(view, &machines, &request.allowed)?;
     }
@@ -182,7 +182,7 @@ fn power_cycle(view: &View<'_>, wanted: &[String], allowed: &[Harm]) -> anyhow::
     let mut found = Vec::new();
     for (obstacle, machines) in stopped {
         let harm = obstacle.is_about_version().then_some(Harm::Unbootable);
-        found.push(Effect { change: Setback::Reboot(obstacle), machines, harm });
+        found.push(Effect { change: Regression::Reboot(obstacle), machines, harm });
     }
     effects::refuse(&found, allowed)?;
     Ok(found)

@@ -9,7 +9,7 @@ use fabric::heads::Heads;
 use fabric::id::ObjectId;
 use fabric::trust::{Build, ConfigurationFiles, Head, Operator, Settings, encode_configuration};
 use model::arch;
-use model::builds::{self, Meant};
+use model::builds::{self, BuildLookup};
 use model::names::split;
 
 use super::known::{Acceptance, Since, accept_running};
@@ -269,7 +269,8 @@ fn renamed_builds_of_log(view: &View<'_>) -> anyhow::Result<Vec<Build>> {
     for label in active.into_iter().chain(&log).flat_map(|configuration| pins(configuration)) {
         let (image, Some(version)) = split(label) else { continue };
         for arch in arch::ALL {
-            if let Some(Meant::Release(release)) = builds::meant(heads, Head::CONFIG, image, version, arch)
+            if let Some(BuildLookup::Release(release)) =
+                builds::meant(heads, Head::CONFIG, image, version, arch)
                 && builds::find(heads, image, version, arch) != Some(release)
             {
                 renamed.push(Build::new(&Head::version(image, version, arch), release));
@@ -283,7 +284,8 @@ fn renamed_builds_of_log(view: &View<'_>) -> anyhow::Result<Vec<Build>> {
 fn pins_removed_build(heads: &Heads, configuration: &Configuration) -> bool {
     let is_removed = |label: &str, arch| {
         let (image, version) = split(label);
-        builds::meant(heads, Head::CONFIG, image, version.unwrap_or_default(), arch) == Some(Meant::Removed)
+        builds::meant(heads, Head::CONFIG, image, version.unwrap_or_default(), arch)
+            == Some(BuildLookup::Removed)
     };
     pins(configuration).into_iter().any(|label| arch::ALL.into_iter().any(|arch| is_removed(label, arch)))
 }

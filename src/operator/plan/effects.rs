@@ -34,7 +34,7 @@ pub struct Unchecked(pub(super) String);
 
 /// What gets worse for a machine.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
-pub enum Setback {
+pub enum Regression {
     /// The configuration drops the machine. The machine would then meet this obstacle, or boot as an unlisted machine.
     Dropped(Option<Obstacle>),
     /// The machine is offline, and its name gets other hardware.
@@ -58,8 +58,8 @@ pub enum Setback {
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Effect {
     /// What gets worse.
-    pub change: Setback,
-    /// The names of the machines; the hardware address of one without a name.
+    pub change: Regression,
+    /// The names of the machines; the MAC address of one without a name.
     pub machines: Vec<String>,
     /// The harm that this is. A change for machines that are not in service is none, nor is dropping a few.
     pub harm: Option<Harm>,
@@ -73,32 +73,32 @@ impl fmt::Display for Effect {
             names = format!("{first} and {} more", self.machines.len() - 1);
         }
         let text = match &self.change {
-            Setback::Dropped(None) => {
+            Regression::Dropped(None) => {
                 format!("{names} would count as unlisted, and would get only the settings of [all]")
             }
-            Setback::Dropped(Some(Obstacle::NotAdmitted)) => {
+            Regression::Dropped(Some(Obstacle::NotAdmitted)) => {
                 format!(
                     "{names} would count as unlisted, be disconnected now, and wait for `bootfabric member admit`"
                 )
             }
-            Setback::Obstacle(Obstacle::NotAdmitted) => {
+            Regression::Obstacle(Obstacle::NotAdmitted) => {
                 format!("{names} would be disconnected now, and wait for `bootfabric member admit`")
             }
-            Setback::OtherUuid => {
+            Regression::OtherUuid => {
                 format!("{names} would be admitted by the list only if the new `uuid` is right")
             }
-            Setback::Dropped(Some(obstacle)) => {
+            Regression::Dropped(Some(obstacle)) => {
                 format!("{names} would count as unlisted, and at the next boot {}", obstacle.consequence())
             }
-            Setback::Replaced => format!("{names} would be listed with other MAC addresses"),
-            Setback::Disconnected => format!("{names} would be disconnected until the next boot"),
-            Setback::Obstacle(obstacle @ Obstacle::Stranded(_)) => {
+            Regression::Replaced => format!("{names} would be listed with other MAC addresses"),
+            Regression::Disconnected => format!("{names} would be disconnected until the next boot"),
+            Regression::Obstacle(obstacle @ Obstacle::Stranded(_)) => {
                 format!("{names} {}", obstacle.consequence())
             }
-            Setback::Obstacle(obstacle) => format!("at the next boot, {names} {}", obstacle.consequence()),
-            Setback::Reboot(obstacle) => format!("{names} would reboot, and {}", obstacle.consequence()),
-            Setback::NoWayBack(label) => format!("{names} would have no way back to {label}"),
-            Setback::Unknown(withheld) => format!(
+            Regression::Obstacle(obstacle) => format!("at the next boot, {names} {}", obstacle.consequence()),
+            Regression::Reboot(obstacle) => format!("{names} would reboot, and {}", obstacle.consequence()),
+            Regression::NoWayBack(label) => format!("{names} would have no way back to {label}"),
+            Regression::Unknown(withheld) => format!(
                 "{names}: an unknown machine does not get {}. If it is yours, run `bootfabric member admit NAME`",
                 Withheld::list(withheld)
             ),
@@ -129,14 +129,14 @@ pub(super) fn compare(view: &View<'_>, after: &Choices<'_>) -> Vec<Effect> {
             changes.push(Vec::new());
             continue;
         }
-        let has_lost_card = old.is_card_listed && !new.is_card_listed && !machine.is_online;
-        if has_lost_card && old.listed_as.is_some_and(|name| identified.contains(name)) {
-            changes.push(vec![Setback::Replaced]);
+        let has_lost_nic = old.is_nic_listed && !new.is_nic_listed && !machine.is_online;
+        if has_lost_nic && old.listed_as.is_some_and(|name| identified.contains(name)) {
+            changes.push(vec![Regression::Replaced]);
             continue;
         }
         let mut own = of_cold_start(machine, [before, after], old, new);
         if machine.is_online && new.listed_as.is_some_and(|name| other_uuids.contains(name)) {
-            own.push(Setback::OtherUuid);
+            own.push(Regression::OtherUuid);
         }
         // A person may have allowed that harm for one rollout, but not for the next.
         let next_turn = machine.mac.and_then(|mac| rebooting_after.get(&mac.0));
@@ -144,18 +144,18 @@ pub(super) fn compare(view: &View<'_>, after: &Choices<'_>) -> Vec<Effect> {
             next_turn.is_some_and(|turn| before.rollouts.iter().any(|(_, it)| it.id == turn.rollout.id));
         let was_stopped = is_known && stopped_reboot(machine, old, &rebooting_before).is_some();
         if let Some(obstacle) = stopped_reboot(machine, new, &rebooting_after).filter(|_| !was_stopped) {
-            own.retain(|change| *change != Setback::Obstacle(obstacle.clone()));
-            own.push(Setback::Reboot(obstacle));
+            own.retain(|change| *change != Regression::Obstacle(obstacle.clone()));
+            own.push(Regression::Reboot(obstacle));
         }
         if own.is_empty() && !machine.is_excused() {
             let runs =
                 machine.system.as_ref().filter(|_| machine.release().is_some_and(|id| removed.contains(&id)));
             let runs = runs.map(|system| format!("{}@{}", system.image, system.version));
             let group = chooser.rollout_of(old.listed_as).map(|(group, _)| group);
-            own.extend(runs.or_else(|| ways_back.get(group?).cloned()).map(Setback::NoWayBack));
+            own.extend(runs.or_else(|| ways_back.get(group?).cloned()).map(Regression::NoWayBack));
         }
         if machine.is_online && new.withheld.iter().any(|withheld| !old.withheld.contains(withheld)) {
-            own.push(Setback::Unknown(new.withheld.clone()));
+            own.push(Regression::Unknown(new.withheld.clone()));
         }
         changes.push(own);
     }
@@ -163,13 +163,13 @@ pub(super) fn compare(view: &View<'_>, after: &Choices<'_>) -> Vec<Effect> {
     let has_booted = |machine: &Machine| !matches!(machine.stage, Stage::Unseen | Stage::Operator);
     let loses_most_with_marked = loses_most(machines, has_booted, before, &old, &changes);
     let loses_most = loses_most(machines, Machine::is_in_service, before, &old, &changes);
-    let mut grouped = BTreeMap::<(Option<Harm>, Setback), Vec<String>>::new();
+    let mut grouped = BTreeMap::<(Option<Harm>, Regression), Vec<String>>::new();
     for ((machine, prospect), own) in machines.iter().zip(&old).zip(changes) {
         for change in own {
             let harm = harm(&change, machine, prospect, loses_most);
             let is_named = match change {
-                Setback::Replaced => harm.is_some(),
-                Setback::Dropped(_) if machine.is_excused() && prospect.listed_as.is_some() => {
+                Regression::Replaced => harm.is_some(),
+                Regression::Dropped(_) if machine.is_excused() && prospect.listed_as.is_some() => {
                     loses_most_with_marked
                 }
                 _ => true,
@@ -248,7 +248,7 @@ fn carried_over(
     let mut machines = machines.to_vec();
     for (machine, prospect) in machines.iter_mut().zip(old) {
         if let Some(name) = prospect.listed_as.and_then(|name| new_names.get(name))
-            && !prospect.is_card_listed
+            && !prospect.is_nic_listed
         {
             machine.name = (*name).to_owned();
         }
@@ -271,7 +271,7 @@ pub(super) fn refuse(effects: &[Effect], allowed: &[Harm]) -> Result<(), Refused
         if let Some(harm) = effect.harm.filter(|harm| !allowed.contains(harm)) {
             harms.insert(harm);
             lines.push_str(&format!("\n  {effect}"));
-            if let Setback::Obstacle(obstacle) | Setback::Reboot(obstacle) = &effect.change
+            if let Regression::Obstacle(obstacle) | Regression::Reboot(obstacle) = &effect.change
                 && let Some(remedy) = obstacle.remedy().filter(|_| !matches!(obstacle, Obstacle::Stranded(_)))
             {
                 lines.push_str(&format!(". {remedy}"));
@@ -298,7 +298,7 @@ fn of_cold_start(
     [before, after]: [&Choices<'_>; 2],
     old: &Prospect<'_>,
     new: &Prospect<'_>,
-) -> Vec<Setback> {
+) -> Vec<Regression> {
     let is_new = |obstacle: &&Obstacle| !old.obstacles.iter().any(|known| obstacle.is_like(known));
     // When the fabric's own subnet changes, its machines get addresses in the new one.
     let has_moved =
@@ -314,24 +314,24 @@ fn of_cold_start(
     let Some(name) = old.listed_as else {
         // Dropping the strangers is like dropping listed machines.
         let change = |obstacle| match obstacle {
-            Obstacle::NotListed => Setback::Dropped(Some(obstacle)),
-            _ => Setback::Obstacle(obstacle),
+            Obstacle::NotListed => Regression::Dropped(Some(obstacle)),
+            _ => Regression::Obstacle(obstacle),
         };
         return obstacles.into_iter().map(change).collect();
     };
     if new.listed_as.is_none() && (obstacles.is_empty() || !after.configuration.lists(name)) {
         let is_worth_a_word =
             machine.stage != Stage::Unseen || !obstacles.is_empty() && !machine.is_excused();
-        return Vec::from_iter(is_worth_a_word.then(|| Setback::Dropped(obstacles.into_iter().next())));
+        return Vec::from_iter(is_worth_a_word.then(|| Regression::Dropped(obstacles.into_iter().next())));
     }
     let member = list::member_name(name);
     let is_expelled = is_member(&before.heads, &member)
         && !is_member(&after.heads, &member)
         && !is_member(&after.heads, &name.to_ascii_lowercase());
     if obstacles.is_empty() && is_expelled && machine.is_in_service() {
-        return vec![Setback::Disconnected];
+        return vec![Regression::Disconnected];
     }
-    obstacles.into_iter().map(Setback::Obstacle).collect()
+    obstacles.into_iter().map(Regression::Obstacle).collect()
 }
 
 /// Whether the fabric or one of its groups loses more than half of the `machines` that count, and more than one.
@@ -340,7 +340,7 @@ fn loses_most(
     is_counted: fn(&Machine) -> bool,
     before: &Choices<'_>,
     old: &[Prospect<'_>],
-    changes: &[Vec<Setback>],
+    changes: &[Vec<Regression>],
 ) -> bool {
     let mut counts = BTreeMap::<&str, (usize, usize)>::new();
     for ((machine, prospect), own) in machines.iter().zip(old).zip(changes) {
@@ -350,9 +350,9 @@ fn loses_most(
         {
             continue;
         }
-        let is_lost = own
-            .iter()
-            .any(|change| matches!(change, Setback::Dropped(_) | Setback::Replaced | Setback::Disconnected));
+        let is_lost = own.iter().any(|change| {
+            matches!(change, Regression::Dropped(_) | Regression::Replaced | Regression::Disconnected)
+        });
         for group in
             before.configuration.groups_of(prospect.listed_as).iter().map(String::as_str).chain([ALL])
         {
@@ -365,19 +365,21 @@ fn loses_most(
 }
 
 /// Returns the harm that `change` is for a machine that had this `prospect`.
-fn harm(change: &Setback, machine: &Machine, prospect: &Prospect<'_>, loses_most: bool) -> Option<Harm> {
+fn harm(change: &Regression, machine: &Machine, prospect: &Prospect<'_>, loses_most: bool) -> Option<Harm> {
     match change {
         _ if !machine.is_in_service() => None,
         // Otherwise its boot has failed already.
-        Setback::Obstacle(Obstacle::Stranded(_)) => machine.reads_from_others().then_some(Harm::Unbootable),
+        Regression::Obstacle(Obstacle::Stranded(_)) => {
+            machine.reads_from_others().then_some(Harm::Unbootable)
+        }
         _ if prospect.has_left(machine) => None,
         // It undoes them again by itself.
-        Setback::Reboot(Obstacle::UndoneEntries) => None,
-        Setback::Dropped(_) | Setback::Replaced | Setback::Disconnected => {
+        Regression::Reboot(Obstacle::UndoneEntries) => None,
+        Regression::Dropped(_) | Regression::Replaced | Regression::Disconnected => {
             loses_most.then_some(Harm::LosingMachines)
         }
-        Setback::Obstacle(_) | Setback::Reboot(_) => Some(Harm::Unbootable),
-        Setback::OtherUuid | Setback::NoWayBack(_) | Setback::Unknown(_) => None,
+        Regression::Obstacle(_) | Regression::Reboot(_) => Some(Harm::Unbootable),
+        Regression::OtherUuid | Regression::NoWayBack(_) | Regression::Unknown(_) => None,
     }
 }
 

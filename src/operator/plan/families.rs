@@ -9,7 +9,7 @@ use derive_more::Display;
 use model::families::Prefix;
 
 use crate::plan::{Names, Plan, Planner};
-use crate::view::{Node, Sight};
+use crate::view::{ClusterView, Node};
 
 /// A note about IPv4 and IPv6.
 #[derive(Debug, Clone, Display)]
@@ -74,7 +74,7 @@ fn note(now: &Configuration, next: &Configuration) -> Note {
 fn check_nodes(planner: &mut Planner<'_>, next: &Configuration) -> anyhow::Result<()> {
     let view = planner.view;
     let Some(local) = view.node.as_ref().filter(|node| !node.peers.is_empty()) else {
-        if matches!(view.sight, Sight::CutOff | Sight::NoNode) {
+        if matches!(view.sight, ClusterView::CutOff | ClusterView::NoNode) {
             planner.note(Note::Unchecked);
         }
         return Ok(());

@@ -12,7 +12,7 @@ use model::foreign::once;
 use crate::conflicts;
 use crate::keys::{self, Exposure, Key, check_name};
 use crate::machines::Machine;
-use crate::plan::{Decided, Harm, Mandate, Outcome, Plan, Planner, Question};
+use crate::plan::{CommitAction, Decided, Harm, Outcome, Plan, Planner, Question};
 use crate::publish::{Intent, Publication};
 use crate::versions::{self, Version};
 use crate::view::View;
@@ -151,7 +151,7 @@ pub(super) fn expel(planner: &Planner<'_>, root: &RootKey, members: &[String]) -
     for name in members {
         signer.head(Head::member(name), None)?;
     }
-    let plan = Plan::new(planner.view, signer, Harm::ALL)?.under(Mandate::Unlogged).unless_empty();
+    let plan = Plan::new(planner.view, signer, Harm::ALL)?.under(CommitAction::Unlogged).unless_empty();
     Ok((plan, Outcome::Plain))
 }
 

@@ -12,7 +12,7 @@ use fabric::id::{Hash, NodeId};
 use linux::mac::Mac;
 use model::decision::Decision;
 use model::identity::voucher::Refusal;
-use model::kernel_line::value::default_name;
+use model::kernel_cmdline::value::default_name;
 
 use crate::cold_start::{ColdStart, Withheld, is_member};
 use crate::machines::{Machine, Stage};

@@ -11,7 +11,7 @@ use fabric::trust::Head;
 use linux::mac::Mac;
 use model::families::number_in;
 use model::identity::{Identity, KeepIdentity, KeySource};
-use model::kernel_line::value::mac_in_default_name;
+use model::kernel_cmdline::value::mac_in_default_name;
 
 use crate::cold_start::Obstacle;
 use crate::machines::Stage;
@@ -19,7 +19,7 @@ use crate::members::{
     Members, WaitingStatus, all_waiting, choose, displaced, plain_name, refuse_running,
     refuse_running_by_list, to_revoke,
 };
-use crate::plan::effects::Setback;
+use crate::plan::effects::Regression;
 use crate::plan::{Decided, Harm, Outcome, Plan, Planner, Question, known};
 use crate::publish::Signer;
 use crate::revoked;
@@ -333,7 +333,7 @@ pub(super) fn move_membership(
     let former = changes.keys().copied().filter_map(holder).collect();
     let mut plan = assign(planner, &Vec::from_iter(changes))?;
     // The old hardware is off, and the command goes on to admit the new one.
-    plan.effects.retain(|effect| effect.change != Setback::Obstacle(Obstacle::NotAdmitted));
+    plan.effects.retain(|effect| effect.change != Regression::Obstacle(Obstacle::NotAdmitted));
     Ok((plan, Outcome::Displaced(former)))
 }
 

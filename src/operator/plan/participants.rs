@@ -176,7 +176,7 @@ impl<'a> Participants<'a> {
     fn absent(&self, rollout: Option<&Rollout>) -> BTreeMap<Absence, Vec<&'a Machine>> {
         let mut absent = self.left_out.clone();
         if let Some(rollout) = rollout {
-            // A machine that has booted from another card has two entries.
+            // A machine that has booted from another NIC has two entries.
             let listed: HashSet<String> = self.names_in(rollout).into_iter().collect();
             for machine in self.concerned().filter(|machine| !listed.contains(&machine.label())) {
                 absent.entry(Absence::Off).or_default().push(machine);

@@ -12,7 +12,7 @@ use rollout::{Rollout, Scope};
 use crate::machines::{Machine, Stage, names};
 use crate::plan::rollouts::{NEEDS_NODE, Note, is_unfinished, refuse_busy, sign};
 use crate::plan::rules::{self, GroupRules, Typed};
-use crate::plan::{Decided, Mandate, Names, Outcome, Plan, Planner, Question, require_contact};
+use crate::plan::{CommitAction, Decided, Names, Outcome, Plan, Planner, Question, require_contact};
 use crate::request;
 use crate::view::View;
 
@@ -52,7 +52,7 @@ pub(super) fn reboot(planner: &mut Planner<'_>, request: &request::Reboot) -> De
     let plan = if !request.is_dry_run {
         sign(planner, &Scope::Reboot, &rollout, &request.allowed)?.asking([Question::Reboot])
     } else if planner.key().is_ok() {
-        sign(planner, &Scope::Reboot, &rollout, &request.allowed)?.under(Mandate::Nothing)
+        sign(planner, &Scope::Reboot, &rollout, &request.allowed)?.under(CommitAction::Nothing)
     } else {
         // A dry run needs no key, and then checks less.
         Plan::nothing()

@@ -12,10 +12,10 @@ use model::builds;
 use crate::cold_start::ColdStart;
 use crate::machines::Machine;
 use crate::obsolete::is_orphan;
-use crate::plan::{Decided, Mandate, Outcome, Plan, Planner, Question, Refused, images, list};
+use crate::plan::{CommitAction, Decided, Outcome, Plan, Planner, Question, Refused, images, list};
 use crate::publish::{Retention, Signer};
 use crate::versions::{self, Version};
-use crate::view::{Sight, View};
+use crate::view::{ClusterView, View};
 
 /// What the rules remove.
 #[derive(Debug, Default)]
@@ -60,7 +60,7 @@ pub(super) fn keep(planner: &Planner<'_>, rule: Option<Retention>, image: Option
 pub(super) fn after_build(planner: &Planner<'_>) -> Decided {
     let view = planner.view;
     let (plan, retired) = remove(view, planner.signer()?, &view.fabric.heads)?;
-    let plan = plan.under(Mandate::Rule).unless_empty();
+    let plan = plan.under(CommitAction::Rule).unless_empty();
     Ok((plan.ending_with(retired.names().map(images::Note::Retired)), Outcome::Plain))
 }
 
@@ -139,8 +139,10 @@ fn beyond_count(newest_first: &[Version], rules: &Heads) -> BTreeSet<ObjectId> {
 fn running(view: &View<'_>) -> Result<BTreeSet<ObjectId>, Refused> {
     const UNKNOWN: &str = "only a node with peers knows which versions machines run";
     match view.sight {
-        Sight::CutOff => Err(Refused::CutOff(format!("{UNKNOWN}: check this computer's link"))),
-        Sight::NoNode => Err(Refused::NoNode(format!("{UNKNOWN}: run `bootfabric up`"))),
-        Sight::Current | Sight::NoMachines => Ok(view.machines.iter().filter_map(Machine::release).collect()),
+        ClusterView::CutOff => Err(Refused::CutOff(format!("{UNKNOWN}: check this computer's link"))),
+        ClusterView::NoNode => Err(Refused::NoNode(format!("{UNKNOWN}: run `bootfabric up`"))),
+        ClusterView::Current | ClusterView::NoMachines => {
+            Ok(view.machines.iter().filter_map(Machine::release).collect())
+        }
     }
 }

@@ -24,7 +24,7 @@ use crate::plan::participants::Participants;
 use crate::plan::{Decided, Harm, Names, Outcome, Plan, Planner, Question, Refused, upgrade, waves};
 use crate::request::with_own_health;
 use crate::rollouts;
-use crate::view::{Sight, View};
+use crate::view::{ClusterView, View};
 
 /// Why a command that makes a list of turns needs a node.
 pub(super) const NEEDS_NODE: &str =
@@ -310,7 +310,7 @@ pub(super) fn finish(planner: &mut Planner<'_>, group: Option<&str>, allowed: &[
     let (plan, rollout) = sign_finished(planner, known, allowed)?;
     let doubt = match rollout.kind {
         Kind::Reboot { .. } => None,
-        Kind::Config { .. } if view.sight != Sight::Current => Some(
+        Kind::Config { .. } if view.sight != ClusterView::Current => Some(
             "this computer reaches no other node, so it is unknown which machines are healthy".to_owned(),
         ),
         _ => finish_warning(&without_excused(view, known)),
@@ -371,7 +371,7 @@ fn sign_finished(
 /// Returns `known` without the skipped hardware that is no machine of the fabric any more.
 fn without_replaced(view: &View<'_>, known: &RolloutStatus) -> RolloutStatus {
     let mut known = known.clone();
-    if view.sight == Sight::Current {
+    if view.sight == ClusterView::Current {
         let macs: HashSet<String> =
             view.machines.iter().filter_map(|machine| Some(machine.mac?.to_string())).collect();
         known

@@ -42,7 +42,7 @@ use crate::plan::{
 use crate::policy::Forbidden;
 use crate::publish::Signature;
 use crate::request::{self, Checks, SetConfig, Source};
-use crate::view::{Reviewed, Sight};
+use crate::view::{ClusterView, Reviewed};
 
 /// A note about the files.
 #[derive(Debug, Clone, Display)]
@@ -404,7 +404,10 @@ fn refuse_new_faults(
 fn find_losses(planner: &Planner<'_>, options: &Options, next: &LoadedConfig) -> anyhow::Result<Losses> {
     // With --parent the operator has reviewed the active configuration, so undoing its changes needs no warning.
     if let Some(parent) = &options.parent {
-        ensure!(planner.view.sight != Sight::CutOff, Refused::cut_off("--parent cannot be checked", ""));
+        ensure!(
+            planner.view.sight != ClusterView::CutOff,
+            Refused::cut_off("--parent cannot be checked", "")
+        );
         losses::expect_parent(planner.view, parent)?;
         return Ok(Losses::default());
     }

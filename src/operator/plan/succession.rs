@@ -25,7 +25,7 @@ use crate::plan::Names;
 use crate::policy::{Policy, Right, may_skip};
 use crate::publish::{Draft, Intent, Signer};
 use crate::rollouts::{self, Choices, borrowed};
-use crate::view::{Sight, View};
+use crate::view::{ClusterView, View};
 
 /// A note about machines, without their names.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Display)]
@@ -300,7 +300,7 @@ impl Succession {
 
 /// Whether it is known which machines have booted since they got a mark or a one-time boot.
 fn knows_boots(view: &View<'_>) -> bool {
-    matches!(view.sight, Sight::Current | Sight::NoMachines)
+    matches!(view.sight, ClusterView::Current | ClusterView::NoMachines)
 }
 
 /// Returns the mark of the machine `name`, unless a boot may have ended it. `new_name` is its next name, if it gets one.

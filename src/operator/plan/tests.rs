@@ -125,10 +125,10 @@ fn machines_that_have_left_need_no_address() {
 fn a_pool_is_too_small_also_for_machines_that_no_node_has_seen() {
     let mut bench = Bench::new("");
     bench.machines.clear();
-    bench.sight = Sight::NoNode;
+    bench.sight = ClusterView::NoNode;
     let small_pool = listing("subnet.'10.77.0.0/22'.pools = '10.77.0.101-10.77.0.102'", EVERY);
     assert_eq!(harms(bench.set(&small_pool, &[])), [Harm::Unbootable]);
-    bench.sight = Sight::Current;
+    bench.sight = ClusterView::Current;
     bench.set(&small_pool, &[]).unwrap();
     assert_eq!(bench.reported(), [(ObstacleKind::PoolTooSmall, 4)]);
 }
@@ -143,13 +143,13 @@ fn another_uuid_for_a_running_member_is_named() {
 fn only_machines_in_service_make_a_harm() {
     let off = |mark| Machine { mark, is_online: false, ..Machine::default() };
     for (sight, seen, is_refused) in [
-        (Sight::Current, Some(off(None)), true),
-        (Sight::Current, Some(off(Some(Kind::Off))), true),
-        (Sight::Current, Some(off(Some(Kind::Repair))), false),
-        (Sight::Current, None, false),
-        (Sight::NoMachines, None, false),
-        (Sight::NoNode, None, true),
-        (Sight::CutOff, None, true),
+        (ClusterView::Current, Some(off(None)), true),
+        (ClusterView::Current, Some(off(Some(Kind::Off))), true),
+        (ClusterView::Current, Some(off(Some(Kind::Repair))), false),
+        (ClusterView::Current, None, false),
+        (ClusterView::NoMachines, None, false),
+        (ClusterView::NoNode, None, true),
+        (ClusterView::CutOff, None, true),
     ] {
         let mut bench = Bench::new(LISTED_ONLY);
         bench.sight = sight;
@@ -262,7 +262,7 @@ fn the_right_files_bring_back_a_build_that_has_lost_its_name() {
     }
     bench.set(&pinning, &[]).unwrap();
     let meant = model::builds::meant(&bench.fabric().heads, Head::CONFIG, "os", "2", Arch::X86_64);
-    assert_eq!(meant, build.map(model::builds::Meant::Release));
+    assert_eq!(meant, build.map(model::builds::BuildLookup::Release));
 }
 
 #[test]

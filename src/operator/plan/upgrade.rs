@@ -6,10 +6,10 @@
 //!
 //! `docs/internals/upgrade.md` has the reasons.
 
+mod canary;
 mod fleet;
 mod handover;
 mod switch;
-mod trial;
 
 use anyhow::{bail, ensure};
 use derive_more::Display;
@@ -19,18 +19,20 @@ use rollout::operator::RolloutChange;
 use rollout::status::{RolloutMachine, RolloutStatus, RolloutVerdict};
 use rollout::{Action, Rollout, State};
 
+pub(super) use self::canary::{abandon, back as trial_back};
 use self::fleet::Fleet;
 pub(super) use self::handover::take_back;
 use self::switch::{Drafts, Switch};
-pub(super) use self::trial::{abandon, back as trial_back};
 use crate::machines::{Stage, names};
 use crate::plan::known::{Since, accept_running};
 use crate::plan::old_programs::older_than;
 use crate::plan::rollouts::is_unfinished;
-use crate::plan::{Decided, Mandate, Names, Outcome, Plan, Planner, Question, Refused, Setback, list};
+use crate::plan::{
+    CommitAction, Decided, Names, Outcome, Plan, Planner, Question, Refused, Regression, list,
+};
 use crate::publish::Signer;
 use crate::request::{Harm, Upgrade};
-use crate::view::{Sight, View};
+use crate::view::{ClusterView, View};
 
 /// A note about an upgrade.
 #[derive(Debug, Clone, Display)]
@@ -96,7 +98,7 @@ pub(super) fn upgrade(planner: &mut Planner<'_>, request: &Upgrade) -> Decided {
     let mut trials = Vec::new();
     if !is_in_trial && (!switches.is_empty() || !fleet.outdated.is_empty()) {
         check(view, request, &switches, &fleet)?;
-        trials = trial::plan(view, request, &switches, &fleet)?;
+        trials = canary::plan(view, request, &switches, &fleet)?;
     }
     let mut upgrading = fleet.describe(&switches, &trials);
     refuse_ending_jobs(request, &upgrading.old_nodes)?;
@@ -113,7 +115,7 @@ pub(super) fn upgrade(planner: &mut Planner<'_>, request: &Upgrade) -> Decided {
         upgrading.rollout = Some(known.rollout.clone());
         signer = planner.signer()?;
     } else {
-        trial::restore_rollouts(view, &mut signer, &mut drafts)?;
+        canary::restore_rollouts(view, &mut signer, &mut drafts)?;
         for known in view.rollouts.iter().filter(|known| known.rollout.is_program_handover()) {
             if known.rollout.action != Action::Finished {
                 drafts.rollout(&mut signer, &known.scope, &known.rollout.changed(RolloutChange::Finish)?)?;
@@ -143,7 +145,7 @@ pub(super) fn upgrade(planner: &mut Planner<'_>, request: &Upgrade) -> Decided {
     }
     let mut plan = finish(view, signer, drafts, &request.allowed)?;
     if request.is_dry_run {
-        plan = plan.under(Mandate::Nothing);
+        plan = plan.under(CommitAction::Nothing);
     } else if !is_confirmed && !upgrading.is_empty() {
         plan = plan.asking([Question::Upgrade]);
     }
@@ -168,7 +170,7 @@ fn finish(view: &View<'_>, mut signer: Signer<'_>, drafts: Drafts, allowed: &[Ha
     drafts.sign(&mut signer)?;
     let mut plan = Plan::new(view, signer, allowed)?.unless_empty();
     // A version whose build is replaced is not removed.
-    plan.effects.retain(|effect| !matches!(effect.change, Setback::NoWayBack(_)));
+    plan.effects.retain(|effect| !matches!(effect.change, Regression::NoWayBack(_)));
     Ok(plan)
 }
 
@@ -206,15 +208,15 @@ fn check(view: &View<'_>, request: &Upgrade, switches: &[Switch], fleet: &Fleet<
             view.machines.iter().filter(|machine| machine.stage == Stage::Running && !machine.is_excused()),
         );
         match view.sight {
-            Sight::NoNode => bail!(Refused::NoNode(format!(
+            ClusterView::NoNode => bail!(Refused::NoNode(format!(
                 "no node runs on this computer, so no machine can try the new program first, and nothing was changed: run \
                  `bootfabric up`. {ALL_OFF}"
             ))),
-            Sight::CutOff => {
+            ClusterView::CutOff => {
                 bail!(Refused::cut_off("no machine can try the new program first", &format!(". {ALL_OFF}")))
             }
-            Sight::Current | Sight::NoMachines if silent.is_empty() => {}
-            Sight::Current | Sight::NoMachines => bail!(Refused::CutOff(format!(
+            ClusterView::Current | ClusterView::NoMachines if silent.is_empty() => {}
+            ClusterView::Current | ClusterView::NoMachines => bail!(Refused::CutOff(format!(
                 "no machine can try the new program first, and {silent} may be running out of this computer's reach, so \
                  nothing was changed: check `bootfabric status`. {ALL_OFF}"
             ))),

@@ -6,7 +6,7 @@ use fabric::trust::{
     Basis, Build, ChangeId, DatedHead, Head, History, Operator, Settings, Signed, SignedSettings,
 };
 use model::arch;
-use model::builds::{self, Meant};
+use model::builds::{self, BuildLookup};
 use model::names::split;
 
 use super::{Fabric, Moment, Publication, Refusal, signature};
@@ -195,7 +195,7 @@ impl<'a> Signer<'a> {
         for arch in arch::ALL {
             let name = Head::version(image, version, arch);
             let meant = earlier.and_then(|earlier| builds::meant(heads, earlier, image, version, arch));
-            if let Some(Meant::Release(_) | Meant::NotHere) = meant {
+            if let Some(BuildLookup::Release(_) | BuildLookup::NotReceived) = meant {
                 all.extend(
                     earlier.and_then(|earlier| builds::named_by(heads, earlier, image, version, arch)),
                 );

@@ -7,7 +7,7 @@ use crate::baseline::part;
 use crate::plan::example;
 use crate::{Knowledge, Part, ProgramStage, Reports};
 
-const PATIENCE: Duration = Duration::from_secs(600);
+const TIMEOUT: Duration = Duration::from_secs(600);
 
 /// The only machine of a rollout. All its tasks succeed at once.
 struct Machine {
@@ -109,7 +109,7 @@ fn a_version_that_breaks_a_part_fails_after_the_patience() {
     let mut machine = Machine::new(0);
     machine.reboot(&[]);
     assert_eq!(machine.sees(Some(&broken)), State::Checking);
-    machine.now += PATIENCE;
+    machine.now += TIMEOUT;
     assert_eq!(machine.sees(Some(&broken)), State::Failed);
     assert_eq!(
         machine.upgrade.memory().why,
@@ -138,7 +138,7 @@ fn a_turn_waits_for_parts_that_start_but_not_for_ever() {
     let mut machine = Machine::new(0);
     assert_eq!(machine.sees(None), State::Staged);
     assert_eq!(machine.sees(Some(&starting)), State::Staged);
-    machine.now += PATIENCE;
+    machine.now += TIMEOUT;
     machine.reboot(&starting);
     assert_eq!(machine.sees(Some(&starting)), State::Healthy);
 }
@@ -193,7 +193,7 @@ fn a_node_that_finds_no_peer_with_the_new_program_hands_back() {
     machine.restart_as("7");
     machine.has_peers = false;
     assert_eq!(machine.sees(Some(&[])), State::Checking);
-    machine.now += PATIENCE;
+    machine.now += TIMEOUT;
     assert_eq!(machine.sees(Some(&[])), State::Failed);
     assert_eq!(machine.tasks.last(), Some(&Task::HandBack));
     machine.restart_as("6");

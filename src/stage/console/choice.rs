@@ -4,7 +4,7 @@ use std::fs;
 use std::path::{Path, PathBuf};
 
 use linux::module_index::rules::parameters;
-use model::kernel_line::Parsed;
+use model::kernel_cmdline::Parsed;
 
 use super::firmware_port;
 use super::terminal::Device;
@@ -24,7 +24,7 @@ pub(super) struct Choice {
     pub(super) devices: Vec<Device>,
 }
 
-/// Chooses among the terminals of the machine whose `/sys` is below `root`. `line` is its kernel line.
+/// Chooses among the terminals of the machine whose `/sys` is below `root`. `line` is its kernel command line.
 pub(super) fn of_machine(root: &Path, line: &str) -> Choice {
     let sys = root.join("sys");
     let path = |name: &str| root.join("dev").join(name);

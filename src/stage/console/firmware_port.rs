@@ -1,7 +1,7 @@
 //! Finds the serial port that the firmware uses as its console. That is the one that a BMC forwards.
 //!
 //! Linux does not do that for us. On x86 it makes no console from the ACPI table SPCR by default. On arm64 it does, but it
-//! ignores the device tree's `stdout-path` as soon as the kernel line has a `console=`.
+//! ignores the device tree's `stdout-path` as soon as the kernel command line has a `console=`.
 
 use std::fs;
 use std::path::{Path, PathBuf};

@@ -17,7 +17,7 @@ use machine::disk::new_root;
 use machine::disk::slots::{Next, Slots};
 use machine::disk::{Image, Prepared, Sizes, Step};
 use model::event::{Event, millis};
-use model::kernel_line::installed::kept_words;
+use model::kernel_cmdline::installed::kept_words;
 use model::paths::{LOADER, STATE, STORE};
 use model::root_memory;
 
@@ -41,7 +41,7 @@ pub(crate) const DISK_FAILURE_REMEDY: &str = "start this machine again to repeat
 /// This program.
 const PROGRAM: &str = "/proc/self/exe";
 
-/// Prepares the disk that the kernel line names, and moves the agent to the store there.
+/// Prepares the disk that the kernel command line names, and moves the agent to the store there.
 pub(crate) fn partition(boot: &mut Boot, deadline: Duration) -> Result<String, PhaseError> {
     let Some(name) = boot.line.disk.name.clone() else { return Ok("no disk to install".to_owned()) };
     if boot.disks.root.is_some() || boot.disks.installed {

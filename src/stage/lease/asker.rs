@@ -1,4 +1,4 @@
-//! Runs the DHCP client of one family on one card, without blocking.
+//! Runs the DHCP client of one family on one NIC, without blocking.
 
 use std::net::{Ipv4Addr, Ipv6Addr, SocketAddr, UdpSocket};
 use std::time::Duration;
@@ -15,7 +15,7 @@ use super::Lease;
 use crate::nic::Nic;
 use crate::trust_root;
 
-/// Most packets that are read from one card at a time.
+/// Most packets that are read from one NIC at a time.
 const MAX_PACKETS: usize = 64;
 const UUID_FILE: &str = "/sys/class/dmi/id/product_uuid";
 
@@ -38,8 +38,8 @@ impl Asker {
         let machine = std::fs::read_to_string(UUID_FILE).unwrap_or_default().trim().parse().ok();
         let identity = Identity { mac: nic.mac.0, machine };
         // The kernel may not have random bytes yet, and the number only tells this machine's boots apart.
-        let [_, _, card @ ..] = nic.mac.0;
-        let transaction = now.subsec_nanos() ^ u32::from_be_bytes(card);
+        let [_, _, mac_end @ ..] = nic.mac.0;
+        let transaction = now.subsec_nanos() ^ u32::from_be_bytes(mac_end);
         Ok(match wish {
             Wish::Ipv4(wanted) => {
                 let client = host::Client::new(identity, transaction, wanted);

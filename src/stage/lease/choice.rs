@@ -1,7 +1,7 @@
-//! Core: chooses the card to boot over, if several have a lease and the firmware has named none.
+//! Core: chooses the NIC to boot over, if several have a lease and the firmware has named none.
 //!
-//! Another cabled card may belong to a storage network with its own DHCP server, or to the same switch. In the second
-//! case the configuration knows the machine by one card, and a node gives only that card a name.
+//! Another cabled NIC may belong to a storage network with its own DHCP server, or to the same switch. In the second
+//! case the configuration knows the machine by one NIC, and a node gives only that NIC a name.
 
 use std::cmp::Reverse;
 use std::time::Duration;
@@ -11,10 +11,10 @@ const GRACE: Duration = Duration::from_secs(5);
 /// The same if the best lease is from a network where the agent has found no node. Spanning tree blocks a port for 30 s.
 const LONG_GRACE: Duration = Duration::from_secs(45);
 
-/// What speaks for a card that has a lease.
+/// What speaks for a NIC that has a lease.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub(super) struct Merits {
-    /// How often the agent has found no node in this card's network.
+    /// How often the agent has found no node in this NIC's network.
     pub(super) failures: usize,
     /// Whether a server of the lease accepts a connection on the swarm's port.
     pub(super) reaches_node: bool,
@@ -22,15 +22,15 @@ pub(super) struct Merits {
     pub(super) is_named: bool,
 }
 
-/// Returns the position of the best card, once no better one is expected. A card without a lease is `None`.
+/// Returns the position of the best NIC, once no better one is expected. A NIC without a lease is `None`.
 /// `waited` is the time since the first lease.
-pub(super) fn choose(cards: &[Option<Merits>], waited: Duration) -> Option<usize> {
-    let leased = cards.iter().enumerate().filter_map(|(position, merits)| Some((position, (*merits)?)));
+pub(super) fn choose(nics: &[Option<Merits>], waited: Duration) -> Option<usize> {
+    let leased = nics.iter().enumerate().filter_map(|(position, merits)| Some((position, (*merits)?)));
     let (position, best) =
         leased.min_by_key(|(_, it)| (it.failures, Reverse(it.reaches_node), Reverse(it.is_named)))?;
     let is_ideal = best == Merits { failures: 0, reaches_node: true, is_named: true };
     let grace = if best.failures == 0 { GRACE } else { LONG_GRACE };
-    (is_ideal || waited >= grace || cards.iter().all(Option::is_some)).then_some(position)
+    (is_ideal || waited >= grace || nics.iter().all(Option::is_some)).then_some(position)
 }
 
 #[cfg(test)]
@@ -60,9 +60,9 @@ mod tests {
 
     #[test]
     fn a_network_without_a_node_does_not_win_again_while_a_port_may_be_blocked() {
-        let cards = [Some(Merits { failures: 1, ..FOREIGN }), None];
-        assert_eq!(choose(&cards, Duration::from_secs(35)), None);
-        assert_eq!(choose(&cards, LONG_GRACE), Some(0));
+        let nics = [Some(Merits { failures: 1, ..FOREIGN }), None];
+        assert_eq!(choose(&nics, Duration::from_secs(35)), None);
+        assert_eq!(choose(&nics, LONG_GRACE), Some(0));
     }
 
     #[test]

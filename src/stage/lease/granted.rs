@@ -1,11 +1,11 @@
-//! Turns a lease into words of the kernel line.
+//! Turns a lease into words of the kernel command line.
 
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 
 use ipnet::Ipv4Net;
 use model::families::{Families, Prefix, number_in};
-use model::kernel_line::network_arguments;
-use model::kernel_line::value::node_name;
+use model::kernel_cmdline::network_arguments;
+use model::kernel_cmdline::value::node_name;
 use pxe::dhcp::host::Terms;
 use pxe::dhcp::v6::grant::Grant;
 
@@ -47,7 +47,7 @@ impl Lease {
         })
     }
 
-    /// Returns it as words of a kernel line.
+    /// Returns it as words of a kernel command line.
     pub(crate) fn words(&self) -> String {
         let mut words = vec![format!("bootfabric.address={}", self.address)];
         words.push(network_arguments(self.families, &self.servers));

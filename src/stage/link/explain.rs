@@ -1,4 +1,4 @@
-//! Explains why the phase `link` has found no card to boot over. Does no input or output.
+//! Explains why the phase `link` has found no NIC to boot over. Does no input or output.
 
 use linux::mac::Mac;
 use machine::firmware_files;
@@ -8,19 +8,19 @@ use crate::nic::{Nic, candidates};
 
 const CABLE: &str = "check the cable and the switch port";
 
-/// What is known about the cards.
+/// What is known about the NICs.
 #[derive(Default)]
 pub(super) struct Findings {
     /// The interfaces, with their own addresses.
     pub(super) present: Vec<Nic>,
     pub(super) wanted: Option<Mac>,
-    /// Whether other cards with a link were tried in place of the wanted one.
+    /// Whether other NICs with a link were tried in place of the wanted one.
     pub(super) has_stand_ins: bool,
     /// The interfaces that cannot be set up, by name, with the error.
     pub(super) refused: Vec<(String, String)>,
-    /// The firmware files that the kernel has not found for the cards that matter.
+    /// The firmware files that the kernel has not found for the NICs that matter.
     pub(super) firmware: Vec<String>,
-    /// The cards without an interface.
+    /// The NICs without an interface.
     pub(super) orphans: Option<Diagnosis>,
 }
 
@@ -54,7 +54,7 @@ impl Findings {
             } else {
                 "NICs without an interface"
             };
-            errors.push(format!("{what} ({})", found.cards));
+            errors.push(format!("{what} ({})", found.nics));
             if self.firmware.is_empty() {
                 remedies.push(found.remedy.clone());
             }
@@ -108,7 +108,7 @@ mod tests {
 
     #[test]
     fn a_driver_that_lacks_its_firmware_is_not_called_missing() {
-        let orphans = Some(Diagnosis { cards: "pci 1077:8070".into(), remedy: "add a module".into() });
+        let orphans = Some(Diagnosis { nics: "pci 1077:8070".into(), remedy: "add a module".into() });
         let firmware = vec!["qed/qed_init_values_zipped-8.59.1.0.bin".to_owned()];
         let (_, remedy) = Findings { orphans, firmware, ..Findings::default() }.words();
         assert!(remedy.contains("firmware-qlogic") && !remedy.contains("module"), "{remedy}");

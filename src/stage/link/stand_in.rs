@@ -1,92 +1,94 @@
-//! Finds the boot card if Linux gives it another hardware address than the firmware did, as with USB docks.
+//! Finds the boot NIC if Linux gives it another MAC address than the firmware did, as with USB docks.
 //!
-//! The DHCP server, the switch and the fabric know the machine by the firmware's address, so the card must take it. All
-//! cards get that address for a trial. The one over which a node answers keeps it, and the others get their own back.
+//! The DHCP server, the switch and the fabric know the machine by the firmware's address, so the NIC must take it. All
+//! NICs get that address for a trial. The one over which a node answers keeps it, and the others get their own back.
 
 use std::time::Duration;
 
 use linux::mac::Mac;
-use machine::network::card_of;
 use machine::network::netlink;
+use machine::network::nic_of;
 
 use crate::boot::Boot;
 use crate::modules::orphan_nics;
 use crate::nic::{Nic, StandIns, nics};
 use crate::phase::Host;
+use crate::reachability::PossibleNetwork;
 use crate::sealed;
-use crate::trial::PossibleNetwork;
 
-/// How long a card with the right address may take to appear. USB needs a few seconds.
+/// How long a NIC with the right address may take to appear. USB needs a few seconds.
 const GRACE: Duration = Duration::from_secs(5);
 /// How many nodes are tried.
 const MAX_PEERS: usize = 5;
 
-/// Gives the firmware's address to all cards while none has it by itself. `deadline` is that of the phase.
+/// Gives the firmware's address to all NICs while none has it by itself. `deadline` is that of the phase.
 pub(super) fn update(boot: &mut Boot, deadline: Duration) {
     let Some(wanted) = boot.line.mac else { return };
-    // The line on a disk names the card of an earlier boot, which may be in another machine by now.
+    // The line on a disk names the NIC of an earlier boot, which may be in another machine by now.
     if boot.line.address.is_none() && !sealed::needs_lease(boot) {
         return;
     }
-    let cards = boot.stand_ins.with_own_addresses(nics());
-    if cards.iter().any(|card| card.mac == wanted) {
+    let nics = boot.stand_ins.with_own_addresses(nics());
+    if nics.iter().any(|nic| nic.mac == wanted) {
         return end(boot);
     }
     let now = boot.now();
     let missing_for = now.saturating_sub(*boot.stand_ins.missing_since.get_or_insert(now));
-    // A card without an interface may be the boot card. The first attempt then fails, and says what it lacks.
+    // A NIC without an interface may be the boot NIC. The first attempt then fails, and says what it lacks.
     let grace = if orphan_nics().is_empty() { GRACE } else { deadline + GRACE };
     if missing_for < grace {
         return;
     }
-    for card in cards {
-        if boot.stand_ins.cards.iter().any(|known| known.index == card.index) {
+    for nic in nics {
+        if boot.stand_ins.nics.iter().any(|known| known.index == nic.index) {
             continue;
         }
-        if let Err(error) = set_address(&card, wanted) {
-            boot.console.print(&format!("Warning: {} cannot take {wanted}: {error:#}", card.name));
+        if let Err(error) = set_address(&nic, wanted) {
+            boot.console.print(&format!("Warning: {} cannot take {wanted}: {error:#}", nic.name));
         }
-        boot.stand_ins.cards.push(card);
+        boot.stand_ins.nics.push(nic);
     }
 }
 
-/// Whether `card` may be the boot card: it is no stand-in, or a node answers over it, or there is no node to ask.
-pub(super) fn may_be_boot_card(boot: &mut Boot, card: &Nic) -> bool {
+/// Whether `nic` may be the boot NIC: it is no stand-in, or a node answers over it, or there is no node to ask.
+pub(super) fn may_be_boot_nic(boot: &mut Boot, nic: &Nic) -> bool {
     let peers = boot.line.first_peers();
-    let is_on_trial = !boot.stand_ins.cards.is_empty() && !peers.is_empty();
+    let is_on_trial = !boot.stand_ins.nics.is_empty() && !peers.is_empty();
     let Some(address) = boot.line.address.filter(|_| is_on_trial) else { return true };
-    // Without the VLAN no card works, and the caller reports that.
-    let Ok(interface) = super::tagged(boot, card) else { return true };
-    let trial = PossibleNetwork { address, families: boot.line.families(), gateway: boot.line.gateway };
-    let is_reached = trial.reaches(&interface, peers.into_iter().take(MAX_PEERS), boot.line.swarm_port);
-    if !is_reached && interface.index != card.index {
+    // Without the VLAN no NIC works, and the caller reports that.
+    let Ok(interface) = super::tagged(boot, nic) else { return true };
+    let reachability =
+        PossibleNetwork { address, families: boot.line.families(), gateway: boot.line.gateway };
+    let is_reached =
+        reachability.reaches(&interface, peers.into_iter().take(MAX_PEERS), boot.line.swarm_port);
+    if !is_reached && interface.index != nic.index {
         let _ = netlink::delete(interface.index);
     }
     is_reached
 }
 
-/// Ends the trial: every card but the one that the machine boots over gets its own address back.
+/// Ends the trial: every NIC but the one that the machine boots over gets its own address back.
 pub(crate) fn end(boot: &mut Boot) {
-    let StandIns { cards, .. } = std::mem::take(&mut boot.stand_ins);
-    let chosen = boot.nic.as_ref().map(|nic| (card_of(&nic.name).0, nic.mac));
-    for card in cards {
+    let StandIns { nics, .. } = std::mem::take(&mut boot.stand_ins);
+    let chosen = boot.nic.as_ref().map(|nic| (nic_of(&nic.name).0, nic.mac));
+    for nic in nics {
         match &chosen {
-            Some((name, mac)) if *name == card.name && *mac != card.mac => boot.console.print(&format!(
+            Some((name, mac)) if *name == nic.name && *mac != nic.mac => boot.console.print(&format!(
                 "note: no NIC has {mac}, with which the firmware booted; {name} uses it instead of {}",
-                card.mac
+                nic.mac
             )),
             _ => {
-                if let Err(error) = set_address(&card, card.mac) {
+                if let Err(error) = set_address(&nic, nic.mac) {
                     boot.console
-                        .print(&format!("Warning: cannot restore the address of {}: {error:#}", card.name));
+                        .print(&format!("Warning: cannot restore the address of {}: {error:#}", nic.name));
                 }
             }
         }
     }
 }
 
-/// Sets the card down first, because most drivers refuse the change otherwise.
-fn set_address(card: &Nic, mac: Mac) -> anyhow::Result<()> {
-    netlink::set_up(card.index, false)?;
-    Ok(netlink::set_hardware_address(card.index, mac)?)
+/// Sets the NIC down first, because most drivers refuse the change otherwise.
+fn set_address(nic: &Nic, mac: Mac) -> anyhow::Result<()> {
+    netlink::set_up(nic.index, false)?;
+    Ok(netlink::set_mac_address(nic.index, mac)?)
 }

@@ -1,4 +1,4 @@
-//! Explains why network cards have no interface. Does no input or output.
+//! Explains why NICs have no interface. Does no input or output.
 
 use std::collections::BTreeSet;
 
@@ -7,11 +7,11 @@ use linux::module_index::ModuleIndex;
 use super::policy::Policy;
 use super::sysfs::Orphan;
 
-/// What is wrong with the cards that have no interface.
+/// What is wrong with the NICs that have no interface.
 #[derive(Debug, PartialEq, Eq)]
 pub(crate) struct Diagnosis {
-    /// The cards, each with its reason.
-    pub(crate) cards: String,
+    /// The NICs, each with its reason.
+    pub(crate) nics: String,
     pub(crate) remedy: String,
 }
 
@@ -30,8 +30,8 @@ pub(super) struct Drivers<'a> {
 impl Drivers<'_> {
     /// Explains the `orphans`. Returns `None` if there are none.
     pub(super) fn diagnose(&self, orphans: &[Orphan]) -> Option<Diagnosis> {
-        let cards: Vec<String> = orphans.iter().map(|orphan| self.describe(orphan)).collect();
-        (!cards.is_empty()).then(|| Diagnosis { cards: cards.join("; "), remedy: self.remedy(orphans) })
+        let nics: Vec<String> = orphans.iter().map(|orphan| self.describe(orphan)).collect();
+        (!nics.is_empty()).then(|| Diagnosis { nics: nics.join("; "), remedy: self.remedy(orphans) })
     }
 
     fn describe(&self, Orphan { id, modalias, driver, .. }: &Orphan) -> String {
@@ -107,8 +107,8 @@ mod tests {
             modalias: modalias.into(),
             driver: driver.map(str::to_owned),
         };
-        let Diagnosis { cards, remedy } = drivers.diagnose(&[orphan]).unwrap();
-        format!("{cards}: {remedy}")
+        let Diagnosis { nics, remedy } = drivers.diagnose(&[orphan]).unwrap();
+        format!("{nics}: {remedy}")
     }
 
     #[test]

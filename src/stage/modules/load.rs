@@ -136,12 +136,12 @@ impl Modules {
         }
     }
 
-    /// Explains the network cards that have no interface. Returns `None` if all have one.
+    /// Explains the NICs that have no interface. Returns `None` if all have one.
     pub(crate) fn diagnose(&self) -> Option<Diagnosis> {
         let left_out = module_index::read(&self.directory.join(module_index::LEFT_OUT)).unwrap_or_default();
         let left_out = ModuleIndex::parse("", &left_out, "", "");
         let mut orphans = sysfs::orphan_nics();
-        // On other buses only the alias says that a device is a network card.
+        // On other buses only the alias says that a device is a NIC.
         let is_on_pci = |alias: &str| alias.starts_with("pci:") || alias.starts_with("auxiliary:");
         for alias in self.seen.iter().filter(|alias| !is_on_pci(alias)) {
             if !left_out.matching(alias).is_empty() && self.index.matching(alias).is_empty() {

@@ -55,7 +55,7 @@ impl Request {
                 "-q" | "--quiet" => request.quiet = true,
                 "-a" | "-b" | "-v" | "-s" | "--all" | "--use-blacklist" | "--verbose" | "--syslog" => {}
                 option if option.starts_with('-') => return Err(arg),
-                // `name option=value`: parameters come from the image and the kernel line.
+                // `name option=value`: parameters come from the image and the kernel command line.
                 word if word.contains('=') => {}
                 _ => request.names.push(arg),
             }

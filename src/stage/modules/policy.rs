@@ -2,12 +2,12 @@
 
 use linux::module_index::ModuleName;
 use linux::module_index::rules::{Rules, for_stage, parameters};
-use model::kernel_line;
+use model::kernel_cmdline;
 
 /// The kernel arguments that list modules not to load: those of modprobe, of the kernel itself, and of dracut.
 const BLACKLISTS: [&str; 3] = ["modprobe.blacklist=", "module_blacklist=", "rd.driver.blacklist="];
 
-/// The rules of the image and of the kernel line.
+/// The rules of the image and of the kernel command line.
 #[derive(Debug, Default)]
 pub(super) struct Policy {
     image: Rules,
@@ -19,13 +19,13 @@ impl Policy {
         Self { image, line: line.to_owned() }
     }
 
-    /// Returns the parameters of a module: of the image, of the configuration, then of the kernel line. The last wins.
+    /// Returns the parameters of a module: of the image, of the configuration, then of the kernel command line. The last wins.
     pub(super) fn parameters(&self, name: &ModuleName) -> String {
         let of_image = self.image.options.get(name).cloned().unwrap_or_default();
         let all = [
             of_image,
             for_stage(&self.line, name),
-            kernel_line::module_parameters(&self.line, name.as_str()),
+            kernel_cmdline::module_parameters(&self.line, name.as_str()),
         ];
         all.into_iter().filter(|part| !part.is_empty()).collect::<Vec<_>>().join(" ")
     }

@@ -1,4 +1,4 @@
-//! Finds devices in `/sys`: their modaliases, and network cards without an interface.
+//! Finds devices in `/sys`: their modaliases, and NICs without an interface.
 
 use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
@@ -19,7 +19,7 @@ fn modaliases_below(sys: &Path) -> BTreeSet<String> {
     on_buses.chain(in_classes).filter_map(modalias).collect()
 }
 
-/// A network card without an interface.
+/// A NIC without an interface.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct Orphan {
     /// Its bus and ids: `pci 8086:100e`.
@@ -32,7 +32,7 @@ pub(crate) struct Orphan {
     pub(crate) driver: Option<String>,
 }
 
-/// Returns the network cards on PCI and virtio that have no interface.
+/// Returns the NICs on PCI and virtio that have no interface.
 pub(crate) fn orphan_nics() -> Vec<Orphan> {
     orphans_below(Path::new("/sys"))
 }
@@ -62,7 +62,7 @@ fn orphans_below(sys: &Path) -> Vec<Orphan> {
         }
     }
     for device in entries(&sys.join("bus/virtio/devices")) {
-        // Device 1: network card (Virtual I/O Device specification 1.2, section 5).
+        // Device 1: NIC (Virtual I/O Device specification 1.2, section 5).
         if line_of(&device.join("device")).is_some_and(|id| id == "0x0001") {
             orphans.extend(orphan(&device, "virtio NIC".to_owned()));
         }
@@ -101,7 +101,7 @@ mod tests {
         }
     }
 
-    /// A machine with a working card, and a ConnectX-3 whose Ethernet driver is not loaded.
+    /// A machine with a working NIC, and a ConnectX-3 whose Ethernet driver is not loaded.
     fn machine() -> tempfile::TempDir {
         let dir = tempfile::tempdir().unwrap();
         let sys = dir.path();

@@ -5,7 +5,7 @@
 
 use std::time::Duration;
 
-use model::kernel_line::root::Compression;
+use model::kernel_cmdline::root::Compression;
 
 use super::empty::Empty;
 use super::possible;

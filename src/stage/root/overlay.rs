@@ -9,7 +9,7 @@ use std::os::unix::fs::{MetadataExt, PermissionsExt};
 use std::path::Path;
 
 use anyhow::{Context, ensure};
-use model::kernel_line::root::RootSize;
+use model::kernel_cmdline::root::RootSize;
 use model::paths::CONTAINERS;
 use nix::mount::MsFlags;
 use nix::unistd::{Gid, Uid, chown};

@@ -1,6 +1,6 @@
 //! Refuses a root mode that the kernel cannot provide, before the root is fetched.
 //!
-//! The builder has checked the mode of the image, but the kernel line of a machine may name another one.
+//! The builder has checked the mode of the image, but the kernel command line of a machine may name another one.
 
 use std::fs;
 

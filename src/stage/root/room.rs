@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use anyhow::Context;
 use model::event::{Event, millis};
-use model::kernel_line::root::RootSize;
+use model::kernel_cmdline::root::RootSize;
 
 use super::empty::Empty;
 use super::{tmpfs, zram};

@@ -2,7 +2,7 @@
 
 use std::path::Path;
 
-use model::kernel_line::root::RootSize;
+use model::kernel_cmdline::root::RootSize;
 use nix::mount::MsFlags;
 
 use crate::mount_point::mount_on;

@@ -7,8 +7,8 @@ use linux::efi::signatures::{self, DB, Entry, KEK, PK, REPLACE};
 use linux::efi::{self, SETUP_MODE, Variable, Variables, event_log};
 use linux::kexec::{self, Restart};
 use model::event::Event;
-use model::kernel_line::Parsed;
-use model::kernel_line::sealed::NotEnrolled;
+use model::kernel_cmdline::Parsed;
+use model::kernel_cmdline::sealed::NotEnrolled;
 use model::secure_boot::ENROLMENT;
 use nix::mount::MsFlags;
 

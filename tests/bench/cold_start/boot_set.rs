@@ -11,7 +11,7 @@ use nix::sys::signal::{Signal, kill};
 use nix::unistd::Pid;
 use operator::home::Home;
 
-use crate::field::{PATIENCE, Setup};
+use crate::field::{Setup, TIMEOUT};
 
 const RUNS: u64 = 82;
 const RUN_BYTES: u64 = 200_000;
@@ -31,7 +31,7 @@ pub(crate) fn publish(setup: &Setup, files: &LazyFiles, start: impl FnOnce() -> 
     let mut events = agent.stdout.take().unwrap();
     std::thread::spawn(move || std::io::copy(&mut events, &mut std::io::sink()));
     agent.stdin.as_mut().unwrap().write_all(b"enter /\n").unwrap();
-    wait_until("the boot set", PATIENCE, || (!files.reads_file().exists()).then_some(())).unwrap();
+    wait_until("the boot set", TIMEOUT, || (!files.reads_file().exists()).then_some(())).unwrap();
     kill(Pid::from_raw(agent.id().cast_signed()), Signal::SIGTERM).unwrap();
     agent.wait().unwrap();
 }

@@ -14,7 +14,7 @@ use crate::firmware::{self, Booted};
 use crate::racks;
 
 /// Longest time until a server is ready.
-pub(crate) const PATIENCE: Duration = Duration::from_secs(60);
+pub(crate) const TIMEOUT: Duration = Duration::from_secs(60);
 /// The address of the origin, or of the central server.
 pub(crate) const SERVER: &str = crate::boot_server::ADDRESS;
 
@@ -45,7 +45,7 @@ impl Setup {
 
     /// Returns the longest time for a run: twice what one link needs for all machines.
     pub(crate) fn deadline(&self) -> Duration {
-        PATIENCE
+        TIMEOUT
             + 4 * self.kernel
             + Duration::from_secs(2 * self.machines as u64 * self.size() * 8 / self.rate_bit)
     }

@@ -4,7 +4,7 @@ use std::fmt::Write;
 
 use netlab::{Host, Lab, LinkShape, Port, Switch};
 
-use crate::field::{PATIENCE, SERVER, Setup};
+use crate::field::{SERVER, Setup, TIMEOUT};
 
 /// The links of a rack ÷ its uplink.
 const OVERSUBSCRIPTION: u64 = 4;
@@ -38,7 +38,7 @@ pub(crate) fn connect(setup: &Setup, lab: &Lab, switch: &Switch, server: &Host) 
         (switch, port)
     };
     let racks = (0..setup.racks).map(connect).collect();
-    router.spawn("relay", &mut relay).unwrap().wait_for_log("DHCP relay", PATIENCE).unwrap();
+    router.spawn("relay", &mut relay).unwrap().wait_for_log("DHCP relay", TIMEOUT).unwrap();
     racks
 }
 

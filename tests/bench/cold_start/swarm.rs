@@ -11,12 +11,12 @@ use testkit::first_stage::carry_voucher;
 use lab::spawn_up;
 use machine::lazy_root::{LazyFiles, LazyMode};
 use model::event::{Event, Record};
-use model::kernel_line::Parsed;
+use model::kernel_cmdline::Parsed;
 use model::node_options::NodeConfig;
 use netlab::Host;
 use operator::home::Home;
 
-use crate::field::{Field, Machine, PATIENCE, Run, SERVER, Setup};
+use crate::field::{Field, Machine, Run, SERVER, Setup, TIMEOUT};
 use crate::{boot_set, racks};
 
 /// Gives an agent its own name, `/etc` and `/run`: after `enter` it configures the system that it sees.
@@ -49,7 +49,7 @@ pub(crate) fn run(setup: &Setup) -> Run {
     }
     let origin =
         spawn_up(&field.server, &setup.program, &home, &field.scratch().join("origin"), &[]).unwrap();
-    let serves = field.server.events().wait_for_name("node-started", PATIENCE);
+    let serves = field.server.events().wait_for_name("node-started", TIMEOUT);
     serves.unwrap_or_else(|error| panic!("{error}: {}", origin.describe()));
     if setup.has_boot_set {
         let host = field.host_at("earlier", EARLIER);
@@ -91,7 +91,7 @@ pub(crate) fn run(setup: &Setup) -> Run {
     run
 }
 
-/// Returns the part of an agent's configuration that does not come from the kernel line.
+/// Returns the part of an agent's configuration that does not come from the kernel command line.
 fn usual(setup: &Setup, field: &Field<'_>, host: &Host) -> NodeConfig {
     let state = field.scratch().join(format!("{}.state", host.name()));
     std::fs::create_dir(&state).unwrap();

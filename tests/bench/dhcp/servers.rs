@@ -13,7 +13,7 @@ use operator::publish::{Fabric, Signer, publish};
 
 use crate::measure::usage;
 
-const PATIENCE: Duration = Duration::from_secs(60);
+const TIMEOUT: Duration = Duration::from_secs(60);
 /// 16,384 addresses: the most records that a node keeps.
 const SUBNET: &str = "10.64.0.0/16";
 const POOL: &str = "10.64.16.0-10.64.79.255";
@@ -96,7 +96,7 @@ impl Field {
                 let mut command = self.server.command("kea-dhcp4");
                 command.env("KEA_PIDFILE_DIR", directory).env("KEA_LOCKFILE_DIR", "none");
                 let process = self.server.spawn("kea", command.arg("-c").arg(config)).unwrap();
-                process.wait_for_log("DHCP4_STARTED", PATIENCE).unwrap();
+                process.wait_for_log("DHCP4_STARTED", TIMEOUT).unwrap();
                 process
             }
             Server::Dnsmasq => {
@@ -116,7 +116,7 @@ impl Field {
                 command.args(["--dhcp-range", "10.64.16.0,10.64.79.255,255.255.0.0,3600"]);
                 command.arg(format!("--dhcp-leasefile={}", leases.display()));
                 let process = self.server.spawn("dnsmasq", &mut command).unwrap();
-                process.wait_for_log("DHCP, IP range", PATIENCE).unwrap();
+                process.wait_for_log("DHCP, IP range", TIMEOUT).unwrap();
                 process
             }
         };
@@ -141,7 +141,7 @@ impl Field {
             command.arg("--events").arg(host.events_path());
         }
         let process = host.spawn("up", command.args(more)).unwrap();
-        netlab::wait_until("a node", PATIENCE, || {
+        netlab::wait_until("a node", TIMEOUT, || {
             let output =
                 Command::new(program()).args(["status", "--json", "--state"]).arg(&state).output().ok()?;
             let status: serde_json::Value = serde_json::from_slice(&output.stdout).ok()?;
@@ -160,7 +160,7 @@ impl Field {
             })
             .collect();
         let nodes = hosts.iter().map(|host| self.start_node(host, &["--peer", "10.64.0.1"], true)).collect();
-        netlab::wait_until("the nodes know each other", PATIENCE, || {
+        netlab::wait_until("the nodes know each other", TIMEOUT, || {
             let peers = |host: &Host| host.events().all().iter().filter(|event| event.is("peer-up")).count();
             hosts.iter().all(|host| peers(host) + 1 >= hosts.len()).then_some(())
         })

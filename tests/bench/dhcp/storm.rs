@@ -14,7 +14,7 @@ use netlab::pcap::{DhcpKind, DhcpMessage};
 /// A client's first retry; iPXE, OVMF and udhcpc wait longer.
 const RETRY: Duration = Duration::from_secs(1);
 /// Time for the last clients.
-const PATIENCE: Duration = Duration::from_secs(20);
+const TIMEOUT: Duration = Duration::from_secs(20);
 const DISCOVER: u8 = 1;
 const REQUEST: u8 = 3;
 
@@ -54,7 +54,7 @@ pub(crate) fn storm(host: &Host, count: usize, rate: u32, at: usize, fault: impl
     let mut fault = Some(fault);
     let began = Instant::now();
     let due = |n: usize| began + Duration::from_secs(1) / rate * u32::try_from(n).unwrap();
-    let end = due(count) + PATIENCE;
+    let end = due(count) + TIMEOUT;
     while crowd.clients.iter().filter(|client| client.done.is_some()).count() < count && Instant::now() < end
     {
         while crowd.clients.len() < count && due(crowd.clients.len()) <= Instant::now() {

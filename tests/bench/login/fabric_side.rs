@@ -14,7 +14,7 @@ use operator::publish::Fabric;
 
 use crate::Scenario;
 use crate::assets::{Assets, RootKind};
-use crate::room::{DEADLINE, Room, kernel_line};
+use crate::room::{DEADLINE, Room, kernel_cmdline};
 
 /// The times of one boot, in seconds since power-on.
 pub(crate) struct Boot {
@@ -45,7 +45,7 @@ impl FabricSide {
         let home = room.lab.directory().join("home");
         let init = Command::new(assets.program()).args(["init", "--fabric"]).arg(&home).output()?;
         ensure!(init.status.success(), "{init:?}");
-        let line = kernel_line();
+        let line = kernel_cmdline();
         let mut options = vec!["--version", "1", "--no-root-modules", "--cmdline", &line];
         if scenario.effort == Effort::Fast {
             options.push("--fast");

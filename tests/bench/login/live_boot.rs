@@ -7,7 +7,7 @@ use std::process::Command;
 use anyhow::{Context, ensure};
 use image::squashfs_options;
 
-use crate::room::{MAC, Room, kernel_line};
+use crate::room::{MAC, Room, kernel_cmdline};
 use crate::{Scenario, boot_server};
 
 const ADDRESS: Ipv4Addr = Ipv4Addr::new(10, 77, 0, 20);
@@ -27,7 +27,7 @@ impl LiveBoot {
         let options = squashfs_options(scenario.effort);
         run(Command::new("mksquashfs").arg(tree).arg(files.join("root.squashfs")).args(options.split(' ')))?;
         let base = format!("http://{}", boot_server::ADDRESS);
-        let line = format!("{} boot=live fetch={base}/root.squashfs", kernel_line());
+        let line = format!("{} boot=live fetch={base}/root.squashfs", kernel_cmdline());
         let script = format!("#!ipxe\nkernel {base}/vmlinuz {line}\ninitrd {base}/initrd.img\nboot\n");
         std::fs::write(files.join(boot_server::SCRIPT), script)?;
         // Without an answer from an IPv6 router, iPXE waits 13 s. A node gives that answer too.

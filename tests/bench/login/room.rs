@@ -28,9 +28,9 @@ pub(crate) struct Room {
 }
 
 /// Returns the kernel arguments of both sides.
-pub(crate) fn kernel_line() -> String {
+pub(crate) fn kernel_cmdline() -> String {
     // Tests hash the whole root; machines do that only if it was on a disk.
-    Assets::kernel_line("quiet bootfabric.hash=no")
+    Assets::kernel_cmdline("quiet bootfabric.hash=no")
 }
 
 impl Room {

@@ -275,7 +275,7 @@ fn machines_get_their_names_from_their_bmcs() {
     ];
     let mocks = machines.map(|(vendor, macs)| {
         let mock = Mock::start(vendor, &key, false);
-        mock.state().cards =
+        mock.state().nics =
             macs.iter().map(|mac| json!({ "MACAddress": mac, "LinkStatus": "LinkUp" })).collect();
         mock
     });

@@ -159,7 +159,7 @@ fn members_cannot_mislead_delay_or_exhaust_nodes() -> anyhow::Result<()> {
     // They replay the heads from before the operator releases version 2.
     let store = Store::open_reader(&one.home.join("store"), StoreOptions::default())?;
     let old = Heads::of(Home::at(Some(&one.home))?.trust_root()?, &store.signed_heads()?);
-    let line = Assets::kernel_line("lab.release=2");
+    let line = Assets::kernel_cmdline("lab.release=2");
     one.operate(&["image", "set", "busybox", "--cmdline", &line])?;
     one.operate(&["image", "release", "busybox@2"])?;
 

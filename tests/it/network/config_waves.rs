@@ -49,7 +49,7 @@ fn boot(name: &'static str, configuration: &str) -> anyhow::Result<Option<(Site,
 fn command_of_guide(words: &str) -> String {
     let block = block_with("docs/06-operations/03-waves.md", words);
     let line = block.lines().find(|line| line.contains(words)).unwrap();
-    line.trim_start_matches("bootfabric ").replace(" cluster ", " configuration --yes ")
+    line.trim_start_matches("sudo bootfabric ").replace(" cluster ", " configuration --yes ")
 }
 
 fn read(machine: &Machine, path: &str) -> String {

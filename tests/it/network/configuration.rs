@@ -97,7 +97,7 @@ fn all_nodes_apply_the_machines_file_that_one_node_got() -> anyhow::Result<()> {
     assert_eq!(offer.options.get(&26).map(Vec::as_slice), Some(&[0x23, 0x28][..]));
     assert_eq!(offer.options.get(&12).map(Vec::as_slice), Some(&b"n1"[..]));
 
-    // Each node serves each machine its own kernel line, by lease and by the address in the query.
+    // Each node serves each machine its own kernel command line, by lease and by the address in the query.
     host.add_address("10.77.0.201/22".parse()?)?;
     for node in &nodes {
         let asked = script(&host, node, "")?;
@@ -257,7 +257,7 @@ fn change_systems(name: &'static str, count: u8) -> anyhow::Result<()> {
         })?;
     }
 
-    // The configuration knows this machine by its UUID, not by its hardware address.
+    // The configuration knows this machine by its UUID, not by its MAC address.
     let by_uuid = "[node.m02]\nuuid = '4c4c4544-0042-4d10-8056-b4c04f4d3732'\nimage = 'test@2'\n";
     set(link, &other, &[], by_uuid)?;
     eventually("`status` shows only m02 as behind", TIMEOUT, || {

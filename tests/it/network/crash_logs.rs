@@ -9,7 +9,7 @@ use linux::uptime::uptime;
 use model::paths::CRASH;
 use serde_json::json;
 
-use testkit::first_stage::{kernel_line, with_line};
+use testkit::first_stage::{kernel_cmdline, with_line};
 use testkit::link::Link;
 use testkit::operator::{PARTS, get};
 use testkit::this_program;
@@ -38,7 +38,7 @@ fn explain_shows_the_log_that_a_crashed_kernel_has_left() -> anyhow::Result<()> 
     operator.done(&format!("image build {PARTS} --name node --fast"))?;
     operator.up_on(&link.host("origin", "192.168.8.1/21")?)?;
     let host = link.host("n07", "192.168.8.7/21")?;
-    let config = with_line(operator.config_of(&host)?, &kernel_line(&host, "192.168.8.1".parse()?)?);
+    let config = with_line(operator.config_of(&host)?, &kernel_cmdline(&host, "192.168.8.1".parse()?)?);
 
     // The first stage does this with the real pstore.
     let started = SystemTime::now() - uptime()?;

@@ -246,7 +246,7 @@ fn all_nodes_yield_when_kea_answers_a_shared_probe() -> anyhow::Result<()> {
     })?;
     let farm = Farm::new(&link.host("early", "10.77.3.252/22")?)?;
     start_kea(&link, SITE)?;
-    // Kea sends each offer to its client's hardware address, so the nodes hear only a REQUEST name it.
+    // Kea sends each offer to its client's MAC address, so the nodes hear only a REQUEST name it.
     let chosen = Offer { address: SITE.pool[0].parse()?, server: Ipv4Addr::new(10, 77, 3, 254) };
     let have_yielded = || nodes.iter().all(|node| node.has_reached("yielded"));
     repeat_until("all nodes yield", || farm.request(78, chosen), have_yielded)?;

@@ -19,7 +19,7 @@ const BUSY: i32 = 75;
 /// Returns the words after `bootfabric` with which a `page` starts its rollout.
 fn rollout_of(page: &str) -> String {
     let command = block_with(page, "bootfabric rollout start");
-    command.trim().strip_prefix("bootfabric ").unwrap().to_owned()
+    command.trim().strip_prefix("sudo bootfabric ").unwrap().to_owned()
 }
 
 /// Writes files of the imitated cluster. Each appears whole.

@@ -16,7 +16,7 @@ use netlab::{Event, Host, Process};
 use operator::home::Home;
 use operator::publish::Fabric;
 
-use testkit::first_stage::{kernel_line, with_line};
+use testkit::first_stage::{kernel_cmdline, with_line};
 use testkit::link::Link;
 use testkit::operator::{Operator, PARTS, each};
 use testkit::parts::run;
@@ -71,7 +71,7 @@ fn build(operator: &Operator, version: u8) -> anyhow::Result<Built> {
 /// Boots a machine whose store is on a disk, and waits until it has the root of `built`.
 fn boot(operator: &Operator, host: &Host, built: &Built) -> anyhow::Result<Process> {
     let line = eventually("the version's boot script", TIMEOUT, || {
-        kernel_line(host, ORIGIN).ok().filter(|line| line.contains(&built.release))
+        kernel_cmdline(host, ORIGIN).ok().filter(|line| line.contains(&built.release))
     })?;
     let config = NodeConfig { volatile: false, ..with_line(operator.config_of(host)?, &line) };
     let events = host.events().from_now();
@@ -151,7 +151,7 @@ fn a_keeper_has_the_old_root_until_the_new_one_arrives_and_a_colleague_deletes_w
 
     colleague.up_on(&link.host("colleague", &format!("{ORIGIN}/25"))?)?;
     let host = link.host("keeper", "172.19.8.9/25")?;
-    let config = with_line(operator.config_of(&host)?, &kernel_line(&host, ORIGIN)?);
+    let config = with_line(operator.config_of(&host)?, &kernel_cmdline(&host, ORIGIN)?);
     operator.start_agent(this_program().as_ref(), &host, &config)?;
     let is_kept = |built: &Built| config.store.join("blobs").join(&built.root).exists();
     eventually("a copy of the old root", TIMEOUT, || is_kept(&old).then_some(()))?;

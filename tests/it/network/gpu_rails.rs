@@ -1,4 +1,4 @@
-//! The rails and the rollout of `docs/08-integrations/06-gpus.md`. The cards are veths, which `/sys` shows at PCI addresses.
+//! The rails and the rollout of `docs/08-integrations/06-gpus.md`. The NICs are veths, which `/sys` shows at PCI addresses.
 
 use std::fs;
 use std::os::unix::fs::symlink;
@@ -50,12 +50,12 @@ fn has_settings(machine: &Machine, wanted: &str) -> anyhow::Result<()> {
         .with_context(|| format!("{}\nis not\n{wanted}\n{}", shell(machine, SETTINGS), machine.describe()))
 }
 
-/// Shows a card in `/sys`. That counts only while an interface has this name.
+/// Shows a NIC in `/sys`. That counts only while an interface has this name.
 fn show(site: &Site, name: &str, place: &str, mac: &str) -> anyhow::Result<()> {
-    let card = site.cluster("net").join(name);
-    fs::create_dir_all(card.join(place))?;
-    symlink(place, card.join("device"))?;
-    Ok(fs::write(card.join("address"), mac)?)
+    let nic = site.cluster("net").join(name);
+    fs::create_dir_all(nic.join(place))?;
+    symlink(place, nic.join("device"))?;
+    Ok(fs::write(nic.join("address"), mac)?)
 }
 
 /// Plugs in all rails at once, with the names `PREFIX1` and so on.

@@ -21,7 +21,7 @@ use testkit::operator::{ORIGIN, Operator, each, get, release_for};
 use testkit::{TIMEOUT, eventually};
 
 const SERVERS: &str = "docs/06-operations/06-servers.md";
-/// The hardware address of a replacement: that of client 7 of a [`Farm`].
+/// The MAC address of a replacement: that of client 7 of a [`Farm`].
 const NEW_MAC: &str = "02:bf:00:00:00:07";
 
 fn host(link: &Link, name: &str, number: u8) -> anyhow::Result<Host> {

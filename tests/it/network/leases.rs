@@ -112,7 +112,7 @@ impl GuestNetwork {
             host.namespace().ip(&["route", "add", &ORIGIN.to_string(), "dev", host.interface()])?;
         }
         let line = &kernel_command(host, ORIGIN, &host.mac().to_string())?;
-        let line = model::kernel_line::Parsed::read(line).line;
+        let line = model::kernel_cmdline::Parsed::read(line).line;
         ensure!(
             line.address.is_some_and(|it| it.prefix_len() == 16),
             "a loader without a netmask gets {line:?}"
@@ -224,7 +224,7 @@ fn a_machine_takes_its_network_from_dnsmasq_and_moves_when_that_refuses_its_addr
     let next: Outcome<NextBoot> =
         ask_node(&machine.config.state, &Request::NextBoot { image: None }, Some(TIMEOUT))?;
     let next = next.map_err(anyhow::Error::msg)?;
-    let line = model::kernel_line::Parsed::read(&next.line).line;
+    let line = model::kernel_cmdline::Parsed::read(&next.line).line;
     ensure!(line.address == format!("{address}/16").parse().ok(), "kexec would use {}", next.line);
     ensure!(line.gateway == Some([172, 20, 0, 254].into()), "kexec would use {}", next.line);
 

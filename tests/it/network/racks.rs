@@ -1,7 +1,7 @@
 //! Routed racks, and switches and firewalls as sites run them.
 
-mod cards;
 mod firewalls;
+mod nics;
 
 use std::net::Ipv4Addr;
 use std::time::Duration;
@@ -193,7 +193,7 @@ fn port_isolation_is_named() -> anyhow::Result<()> {
     ["m1", "m2"].into_iter().try_for_each(|name| wait_for_gap(&site, name, "isolation").map(drop))
 }
 
-/// Boots two machines whose cards send frames, as on a wire, to switch ports with this MTU.
+/// Boots two machines whose NICs send frames, as on a wire, to switch ports with this MTU.
 fn on_ports_with_mtu(site: &Site, mtu: &str) -> anyhow::Result<[Machine; 2]> {
     let [one, two] = [1, 2].map(|number| {
         let host = site.cable(number, 0)?;

@@ -1,11 +1,11 @@
 //! Rollouts over many real nodes in namespaces: with network partitions, with the operator's computer offline, and with
 //! the jobs of a workload manager.
 
+mod cluster;
 mod commands;
 mod machines;
 mod operator;
 mod released;
-mod trial;
 mod versions;
 mod watchdog;
 

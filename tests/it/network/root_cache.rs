@@ -7,14 +7,14 @@ use std::net::Ipv4Addr;
 
 use anyhow::{Context, ensure};
 use machine::lazy_root::{LazyFiles, LazyMode};
-use model::kernel_line::Parsed;
+use model::kernel_cmdline::Parsed;
 use model::node_options::NodeConfig;
 use netlab::{Event, Host};
 use serde_json::Value;
 
 use self::device::Device;
 use crate::repository::manual::block_with;
-use testkit::first_stage::{kernel_line, with_line};
+use testkit::first_stage::{kernel_cmdline, with_line};
 use testkit::link::Link;
 use testkit::operator::{Operator, PARTS, each};
 use testkit::{TIMEOUT, this_program};
@@ -50,9 +50,9 @@ fn build(operator: &Operator) -> anyhow::Result<Vec<u8>> {
     Ok(fs::read(operator.path("exported"))?)
 }
 
-/// Starts the agent and the reader of a machine whose kernel line has a cache, as its first stage would.
+/// Starts the agent and the reader of a machine whose kernel command line has a cache, as its first stage would.
 fn boot_with_cache(operator: &Operator, host: &Host) -> anyhow::Result<(NodeConfig, Device)> {
-    let line = kernel_line(host, ORIGIN)?;
+    let line = kernel_cmdline(host, ORIGIN)?;
     let config = with_line(operator.config_of(host)?, &line);
     let size = Parsed::read(&line).line.root_cache.with_context(|| format!("no cache in {line}"))?;
     LazyFiles::of(&config.state).create(LazyMode::Cache(size.of(0)))?;
@@ -89,7 +89,7 @@ fn a_machine_reads_a_root_larger_than_its_cache_also_after_another_version_is_re
     let origin = operator.up_on(&link.host("origin", &format!("{ORIGIN}/24"))?)?;
     let keepers = [link.host("k1", "172.16.4.2/24")?, link.host("k2", "172.16.4.3/24")?];
     for keeper in &keepers {
-        let config = with_line(operator.config_of(keeper)?, &kernel_line(keeper, ORIGIN)?);
+        let config = with_line(operator.config_of(keeper)?, &kernel_cmdline(keeper, ORIGIN)?);
         operator.start_agent(this_program().as_ref(), keeper, &config)?;
     }
     let has_root =

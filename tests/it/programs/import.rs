@@ -39,8 +39,8 @@ fn machines_get_the_addresses_that_dnsmasq_gives_them() -> anyhow::Result<()> {
     let farm = Farm::new(&link.host("clients", "172.20.9.250/23")?)?;
     for n in 1..=5 {
         let given = farm.lease(&BTreeSet::from([n]))?[&n].0.address;
-        let has_card = |node: &&toml::Value| format!("{:?}", node["mac"]).contains(&Mac(mac(n)).to_string());
-        let node = nodes.as_table().unwrap().values().find(has_card).unwrap();
+        let has_nic = |node: &&toml::Value| format!("{:?}", node["mac"]).contains(&Mac(mac(n)).to_string());
+        let node = nodes.as_table().unwrap().values().find(has_nic).unwrap();
         assert_eq!(node["address"].as_str(), Some(given.to_string().as_str()), "client {n}");
     }
     Ok(())

@@ -19,8 +19,10 @@ fn each_long_test_has_a_reason_and_belongs_to_one_command() {
     for test in declared::tests() {
         let Some(text) = test.ignored else { continue };
         let kind = LISTED.into_iter().chain(OTHERS).find(|kind| text.starts_with(&format!("{kind}: ")));
-        let advice =
-            format!("{}: write #[ignore = \"KIND: reason\"], as docs/internals/contributing.md says", test.name);
+        let advice = format!(
+            "{}: write #[ignore = \"KIND: reason\"], as docs/internals/contributing.md says",
+            test.name
+        );
         ignored.push((test.name, kind.expect(&advice)));
     }
     for wanted in LISTED {

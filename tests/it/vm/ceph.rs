@@ -74,7 +74,7 @@ fn check_drain(server: &Server) -> anyhow::Result<()> {
     server.wait(STATES, "active+clean")?;
     for name in ["s2", "server"] {
         // It is busy while the groups peer.
-        eventually("the drain to fail", crate::vm::guide::PATIENCE, || {
+        eventually("the drain to fail", crate::vm::guide::TIMEOUT, || {
             ensure!(server.call(FUNCTIONS, name, "drain")? == 1);
             Ok(())
         })?;

@@ -190,7 +190,7 @@ fn members_reach_each_other_by_ssh_after_a_reboot() -> anyhow::Result<()> {
     let home = cluster.lab().directory().join("origin.home");
     ensure!(Command::new(program).args(["init", "--private", "--fabric"]).arg(&home).status()?.success());
     let assets = cluster.assets();
-    let line = Assets::kernel_line("");
+    let line = Assets::kernel_cmdline("");
     let version = ["--version", "1", "--fast", "--cmdline", &line];
     assets.build(RootKind::Debian, &assets.root(RootKind::Debian)?, &home, &version)?;
     let origin = cluster.start_host("origin", home, &[])?;

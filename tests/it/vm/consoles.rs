@@ -1,6 +1,6 @@
-//! A server with awkward hardware boots with the default kernel line, and its owner sees what happens.
+//! A server with awkward hardware boots with the default kernel command line, and its owner sees what happens.
 //!
-//! It has no `ttyS0`, and its firmware names the second serial port. Of its four cards one has no driver, one lacks its
+//! It has no `ttyS0`, and its firmware names the second serial port. Of its four NICs one has no driver, one lacks its
 //! firmware, one leads to another network, and the right one has another address than the firmware reported.
 
 use std::fs::{self, File};

@@ -27,7 +27,7 @@ fn three_thousand_hosts_fit_the_neighbour_table_of_a_booted_machine() -> anyhow:
     let mut init = Command::new(program);
     init.args(["init", "--subnet", "10.77.0.0/19", "--pool", "10.77.0.10-10.77.15.250", "--fabric"]);
     ensure!(init.arg(&home).status()?.success(), "no fabric");
-    let more = ["--version", "1", "--no-root-modules", "--fast", "--cmdline", &Assets::kernel_line("")];
+    let more = ["--version", "1", "--no-root-modules", "--fast", "--cmdline", &Assets::kernel_cmdline("")];
     assets.build(RootKind::Busybox, &assets.root(RootKind::Busybox)?, &home, &more)?;
     let _origin = cluster.start_host("origin", home, &[])?;
     let machine = cluster.power_on("a", None)?;

@@ -14,7 +14,7 @@ use testkit::cluster::debian::Debian;
 use testkit::cluster::{BOOT_DEADLINE, Boot, Cluster, MachineNode, STEP_DEADLINE, by_address, make_disk};
 use testkit::{eventually, this_program};
 
-/// Also the hardware address that [`HostNode::direct`] gives the number 9.
+/// Also the MAC address that [`HostNode::direct`] gives the number 9.
 const A: Mac = Mac([0x52, 0x54, 0x00, 0xd1, 0xec, 0x09]);
 const B: Mac = Mac([0x52, 0x54, 0x00, 0xd1, 0x5c, 0x0b]);
 
@@ -191,7 +191,7 @@ fn an_installed_machine_takes_six_rollouts_and_starts_alone_after_each() -> anyh
     let Some(cluster) = cluster("six-rollouts", RootKind::Busybox, Boot::Bios)? else { return Ok(()) };
     let home = cluster.make_disk_home("origin", LINE)?;
     for version in 3..=8 {
-        let line = Assets::kernel_line(&format!(
+        let line = Assets::kernel_cmdline(&format!(
             "{LINE} {}",
             if version == 5 { "panic=1 rdinit=/none" } else { "" }
         ));
@@ -270,7 +270,7 @@ fn an_image_larger_than_memory_is_installed_after_a_power_cut() -> anyhow::Resul
     let mut append = Command::new("tar");
     append.arg("--append").arg("--file").arg(&tar).arg("--directory").arg(directory).arg("noise");
     ensure!(append.status()?.success(), "tar failed");
-    let line = Assets::kernel_line(line);
+    let line = Assets::kernel_cmdline(line);
     let more = ["--version", "large", "--fast", "--disk", "--cmdline", &line];
     cluster.assets().build(RootKind::Busybox, &tar, &home, &more)?;
     cluster.assets().image(&home, &["release", "busybox@large"])?;
@@ -281,7 +281,7 @@ fn an_image_larger_than_memory_is_installed_after_a_power_cut() -> anyhow::Resul
     // In so little memory the first stage fits only with the arguments that every boot script has.
     let power_on = |name: &str| -> anyhow::Result<MachineNode> {
         cluster.power_on_as(
-            &origin.direct(name, 9, model::kernel_line::ALWAYS)?.memory_mib(MEMORY_MIB).disk(&disk),
+            &origin.direct(name, 9, model::kernel_cmdline::ALWAYS)?.memory_mib(MEMORY_MIB).disk(&disk),
         )
     };
     let cut = power_on("cut")?;

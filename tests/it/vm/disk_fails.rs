@@ -30,7 +30,7 @@ struct Bench {
 }
 
 impl Bench {
-    /// Makes the lab. `line` goes onto the kernel line.
+    /// Makes the lab. `line` goes onto the kernel command line.
     fn new(name: &'static str, line: &str) -> anyhow::Result<Option<Self>> {
         let program = Path::new(this_program());
         let Some(cluster) = Cluster::in_test(program, name, RootKind::Busybox, Boot::Bios)? else {
@@ -50,7 +50,7 @@ impl Bench {
         ensure!(append.status()?.success(), "tar failed");
         let mut init = Command::new(program);
         ensure!(init.args(["init", "--fabric"]).arg(&home).status()?.success(), "no fabric");
-        let line = Assets::kernel_line(line);
+        let line = Assets::kernel_cmdline(line);
         let more = ["--version", "1", "--disk", "--no-root-modules", "--fast", "--cmdline", &line];
         cluster.assets().build(RootKind::Busybox, &tar, &home, &more)?;
         Ok(Some(Self { cluster, home, hash }))

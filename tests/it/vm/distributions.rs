@@ -46,7 +46,7 @@ fn boots(cluster: Cluster, source: &Path, stand_in: Option<StandIn>) -> anyhow::
     };
     operate(&["init", "--fabric"], &home);
     let arguments = stand_in.map_or_default(StandIn::kernel_args);
-    let line = Assets::kernel_line(&format!("{arguments} bootfabric.hash=no"));
+    let line = Assets::kernel_cmdline(&format!("{arguments} bootfabric.hash=no"));
     operate(
         &["image", "build", "--name", "debian", "--fast", "--modules", "virtio", "--cmdline", &line],
         source,

@@ -1,4 +1,4 @@
-//! The README's recipe with a vendor's DKMS driver, on emulations of real network cards and disks.
+//! The README's recipe with a vendor's DKMS driver, on emulations of real NICs and disks.
 
 use std::fs;
 use std::process::Command;
@@ -140,7 +140,7 @@ fn the_recipe_of_the_readme_boots_on_real_hardware_with_a_dkms_driver() {
     {
         fs::write(user.path(name), text).unwrap();
     }
-    // As root, because these cards need /dev/net/tun.
+    // As root, because these NICs need /dev/net/tun.
     run(Command::new("chown").args(["-R", "0:0"]).arg(user.path(".")));
     let mut lab = Command::new(user.path("bootfabric"));
     done(

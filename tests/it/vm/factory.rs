@@ -48,7 +48,7 @@ impl Site {
         let tar = self.path(&format!("{name}.tar"));
         fs::copy(self.cluster.assets().root(Busybox)?, &tar)?;
         run(Command::new("tar").arg("-rf").arg(&tar).arg("-C").arg(more).arg("./usr"));
-        let line = Assets::kernel_line("");
+        let line = Assets::kernel_cmdline("");
         let mut command = self.origin.command(&["image", "build", "--fast", "--modules", "virtio"]);
         command.args(["--name", name, "--cmdline", &line]).args(options).arg("--kernel").arg(kernel).arg(tar);
         Ok(command)
@@ -89,7 +89,7 @@ fn with_microsofts_keys_a_machine_boots_from_a_neighbour_takes_a_rollout_and_boo
     let kernel = site.cluster.assets().kernel()?;
     done(&site.build("busybox", &signed_loaders("bookworm"), &kernel, &["--shim"])?.output()?);
     site.origin.operate(&["image", "release", "busybox"])?;
-    site.origin.operate(&["image", "set", "busybox", "--cmdline", &Assets::kernel_line("lab.new=1")])?;
+    site.origin.operate(&["image", "set", "busybox", "--cmdline", &Assets::kernel_cmdline("lab.new=1")])?;
     let neighbour = site
         .cluster
         .power_on_as(&site.origin.direct("neighbour", 5, "")?.memory_mib(MEMORY_MIB).reboots())?;

@@ -14,7 +14,7 @@ use anyhow::{Context, ensure};
 use netlab::Process;
 use node::control::status::{MachineEntry, Status};
 
-use super::guide::{PATIENCE, output};
+use super::guide::{TIMEOUT, output};
 use crate::repository::manual::block_with;
 use crate::repository::packages::{make_packages, program};
 use laptop::Laptop;
@@ -128,9 +128,9 @@ fn start_node(laptop: &Laptop<'_>) -> anyhow::Result<Process> {
 /// Powers on a bare machine, and returns what `status` says about it when it runs.
 fn boot_machine(cluster: &Cluster, laptop: &Laptop<'_>) -> anyhow::Result<MachineEntry> {
     let bare = cluster.power_on_with("bare", None, 2048)?.machine;
-    bare.console().wait_for(" login: ", PATIENCE)?;
+    bare.console().wait_for(" login: ", TIMEOUT)?;
     let mac = bare.mac().to_string();
-    eventually("the machine to run", PATIENCE, || {
+    eventually("the machine to run", TIMEOUT, || {
         let status: Status = serde_json::from_str(&laptop.run("sudo bootfabric status --json")?)?;
         let found = status.machines.into_iter().find(|machine| machine.mac == mac);
         found.filter(|machine| machine.stage == "running").context("it does not run yet")
@@ -170,7 +170,7 @@ fn gets_no_lease(laptop: &Laptop<'_>) -> anyhow::Result<()> {
     ensure!(attempt.contains("IP configuration could not be reserved"), "{attempt}");
     let journal = laptop.run("sudo journalctl -o cat -u NetworkManager | grep 'new lease'")?;
     ensure!(journal.contains("(eth0)") && !journal.contains("(eth1)"), "{journal}");
-    eventually("the node to serve", PATIENCE, || laptop.run("sudo bootfabric status --check")).map(drop)
+    eventually("the node to serve", TIMEOUT, || laptop.run("sudo bootfabric status --check")).map(drop)
 }
 
 /// Stops `up` with the signal of Ctrl-C when the guide allows it, and checks that it leaves no address behind.

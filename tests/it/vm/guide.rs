@@ -17,7 +17,7 @@ use testkit::{eventually, this_program};
 /// The address of the servers that the pages assume.
 const SERVER: &str = "10.77.0.3/22";
 /// Emulated machines need minutes for what Python and Go programs do in seconds.
-pub(super) const PATIENCE: Duration = Duration::from_secs(900);
+pub(super) const TIMEOUT: Duration = Duration::from_secs(900);
 
 /// Runs a command that must succeed, and returns its output.
 pub(super) fn output(command: &mut Command) -> anyhow::Result<String> {
@@ -67,7 +67,7 @@ impl Guide {
             None => drop(output(Command::new(program).args(["init", "--fabric"]).arg(&home))?),
         }
         let image = image.unwrap_or("debian");
-        let line = Assets::kernel_line("").replace("bootfabric.hash=yes ", "");
+        let line = Assets::kernel_cmdline("").replace("bootfabric.hash=yes ", "");
         let mut build = Command::new(program);
         build.args(["image", "build", "--name", image, "--modules", "virtio", "--fast", "--cmdline", &line]);
         build.arg("--fabric").arg(&home).arg("--kernel").arg(cluster.assets().kernel()?);
@@ -153,7 +153,7 @@ impl Guide {
     /// Waits until a rollout is done, and calls `watch` meanwhile.
     pub(super) fn follow_rollout(&self, mut watch: impl FnMut() -> anyhow::Result<()>) -> anyhow::Result<()> {
         let mut last = String::new();
-        let ended = eventually("the rollout to end", 3 * PATIENCE, || {
+        let ended = eventually("the rollout to end", 3 * TIMEOUT, || {
             std::thread::sleep(Duration::from_secs(3));
             let status =
                 match watch().and_then(|()| Ok(self.lab.origin.command(&["rollout", "status"]).output()?)) {
@@ -223,7 +223,7 @@ impl Server {
 
     /// Waits until a script prints `wanted`.
     pub(super) fn wait(&self, script: &str, wanted: &str) -> anyhow::Result<()> {
-        eventually(&format!("`{script}` to print `{wanted}`"), PATIENCE, || {
+        eventually(&format!("`{script}` to print `{wanted}`"), TIMEOUT, || {
             let printed = self.run(script)?;
             ensure!(printed == wanted, "it prints `{printed}`");
             Ok(())

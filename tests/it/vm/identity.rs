@@ -43,7 +43,7 @@ impl Bench {
         std::fs::copy(assets.root(RootKind::Busybox)?, &root)?;
         let script = "mkdir -p usr/sbin && touch usr/sbin/sshd && tar -rf root.tar ./usr";
         run(Command::new("sh").args(["-c", script]).current_dir(directory));
-        let line = Assets::kernel_line("");
+        let line = Assets::kernel_cmdline("");
         assets.build(
             RootKind::Busybox,
             &root,

@@ -79,7 +79,7 @@ impl Fabric {
         let tar = text(&tar)?;
         let kernel = text(&assets.kernel()?)?;
         let program = text(assets.program())?;
-        let line = Assets::kernel_line("");
+        let line = Assets::kernel_cmdline("");
         self.command(&[
             "image",
             "build",

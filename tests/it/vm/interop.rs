@@ -60,7 +60,7 @@ fn start_kea(cluster: &Cluster) -> anyhow::Result<Host> {
 }
 
 /// Powers machines on at once and waits until the first stage of each has the release.
-/// The settings name each machine, and its kernel line shows that the node recognised it.
+/// The settings name each machine, and its kernel command line shows that the node recognised it.
 fn boot(
     cluster: &Cluster,
     origin: &HostNode,

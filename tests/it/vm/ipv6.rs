@@ -3,7 +3,7 @@
 use std::fs;
 use std::path::Path;
 
-use super::trial::{user_with_parts, verdict};
+use super::lab_try::{user_with_parts, verdict};
 use testkit::cluster::assets::RootKind;
 use testkit::parts::done;
 
@@ -185,10 +185,10 @@ fn e7_a_user_tries_an_image_without_ipv4() {
     }
     let user = user_with_parts(RootKind::Busybox);
     let health = "ip address | busybox grep fd4c: && ! ip address | busybox grep 'inet 10'";
-    let trial =
+    let lab_try =
         ["lab", "try", "root.tar", "--network", "ipv6", "--json", "--patience", "180", "--health", health];
     let build = ["--", "--kernel", "kernel", "--modules", "virtio", "--fast", "--no-root-modules"];
-    let tried = user.run(&[&trial[..], &build[..]].concat());
+    let tried = user.run(&[&lab_try[..], &build[..]].concat());
     done(&tried);
     assert_eq!(verdict(&tried)["works"], true);
 }

@@ -116,7 +116,7 @@ fn start_control_plane(server: &Server) -> anyhow::Result<Vec<Process>> {
 
 /// Waits until the worker's port 80 leads to a pod. Returns the pod's name.
 fn pod_on_port_80(server: &Server) -> anyhow::Result<String> {
-    eventually("a pod on port 80", crate::vm::guide::PATIENCE, || {
+    eventually("a pod on port 80", crate::vm::guide::TIMEOUT, || {
         let name = server.run(
             "timeout 20 busybox wget -qO- http://10.77.0.11/hostname || { kubectl describe pods; false; }",
         )?;

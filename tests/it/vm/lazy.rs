@@ -82,7 +82,7 @@ impl Site {
         let mut file = File::create(&filler)?;
         (0..filler_mib).try_for_each(|number| file.write_all(&noise(number)))?;
         run(Command::new(program).arg("init").args(init).arg("--fabric").arg(&home));
-        let line = Assets::kernel_line(&format!("bootfabric.hash=no {line}"));
+        let line = Assets::kernel_cmdline(&format!("bootfabric.hash=no {line}"));
         cluster.assets().build(
             RootKind::Debian,
             &root,

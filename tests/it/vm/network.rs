@@ -1,4 +1,4 @@
-//! Two machines with two network cards each: a bond over the card that they boot over, and a VLAN on it. Another machine
+//! Two machines with two NICs each: a bond over the NIC that they boot over, and a VLAN on it. Another machine
 //! boots over the bond. A wrong VLAN is reverted automatically.
 
 use std::time::Duration;
@@ -30,7 +30,7 @@ br0 = {ports = "guests", bridge = true}
 const SMALL_MIB: u32 = 224;
 
 /// Longest time until a wrong network is undone.
-const PATIENCE: Duration = Duration::from_secs(120);
+const TIMEOUT: Duration = Duration::from_secs(120);
 
 fn set(bench: &Debian, more: &str) -> anyhow::Result<()> {
     let output = bench.origin.configure(&format!("{NETWORK}{more}"))?;
@@ -71,7 +71,7 @@ pub(super) fn check(bench: &Debian, machines: [&MachineNode; 2]) -> anyhow::Resu
     let there = format!("10.80.{}.{}", other[2] & 3, other[3]);
     bench.ssh(machines[0], &format!("timeout 30 bash -c 'exec 3<>/dev/tcp/{there}/22'"))?;
     bench.log("both machines have the bond, and reach each other over the VLAN");
-    // A bond without ports forgets its hardware address, as when their driver is loaded again.
+    // A bond without ports forgets its MAC address, as when their driver is loaded again.
     let before = bench.ssh(machines[0], "cat /sys/class/net/bond0/address")?;
     let release = "for port in $(cat /sys/class/net/bond0/bonding/slaves); do echo link set $port nomaster; done | ip -batch -";
     let returned = "until [ $(wc -w </sys/class/net/bond0/bonding/slaves) = 2 ]; do sleep 1; done";
@@ -95,7 +95,7 @@ fn wrong_vlan(bench: &Debian, machine: &MachineNode) -> anyhow::Result<()> {
         "[node.lost]\nmac = '{mac}'\nnetwork.wrong = {{on = 'bond0', vlan = 99, address = '10.77.0.0/22'}}\n"
     );
     set(bench, &wrong)?;
-    let event = parse(&events.wait_for_name("network-set", PATIENCE)?)?;
+    let event = parse(&events.wait_for_name("network-set", TIMEOUT)?)?;
     ensure!(matches!(event, Event::NetworkSet { undone: true, .. }), "{event:?}");
     let looks = bench.ssh(machine, "ip -o -4 address show dev bond0; ls /sys/class/net")?;
     ensure!(looks.contains("inet 10.77.") && !looks.contains("wrong"), "{looks}");

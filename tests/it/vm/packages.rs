@@ -59,7 +59,7 @@ impl Computer {
         pack.args(["-ec", INITRAMFS, "sh"]).args([root, assets.kernel()?, assets.root(RootKind::Busybox)?]);
         run(pack.arg(ADDRESS).current_dir(work.path()));
 
-        let line = Assets::kernel_line("systemd.wants=systemd-networkd.service");
+        let line = Assets::kernel_cmdline("systemd.wants=systemd-networkd.service");
         let kernel = DirectKernel::new(&work.path().join("vmlinuz"), &work.path().join("initramfs"), &line);
         let machine =
             cluster.power_on_as(&MachineSpec::new("computer", Firmware::Kernel(kernel)).memory_mib(2560))?;
@@ -206,7 +206,7 @@ fn deb(computer: &Computer) -> anyhow::Result<()> {
         "bootfabric init; truncate -s {DOWNLOAD} /srv/large; mkdir -p kernel/lib
          cp -al /boot kernel; cp -al /lib/modules kernel/lib
          bootfabric image build busybox.tar --name small --kernel kernel --modules virtio --no-root-modules --fast --cmdline '{}'",
-        Assets::kernel_line("")
+        Assets::kernel_cmdline("")
     ))?;
     computer.enable()?;
 

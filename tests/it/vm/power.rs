@@ -135,9 +135,8 @@ fn bmcs_name_and_boot_machines_and_slurm_switches_an_idle_one_off() {
         let fill = |text: String, (word, path): &(&str, PathBuf)| text.replace(word, path.to_str().unwrap());
         operator.write(name, places.iter().fold(text.to_owned(), fill));
     }
-    let mut programs = include_str!("../../../docs/06-operations/08-power.md").split("```sh\n").skip(1);
-    for name in ["suspend-nodes", "resume-nodes"] {
-        operator.write(name, programs.next().unwrap().split_once("```").unwrap().0);
+    for (name, words) in [("suspend-nodes", "--reason idle"), ("resume-nodes", "power cycle --propose")] {
+        operator.write(name, crate::repository::manual::block_with("docs/06-operations/08-power.md", words));
         operator.shell(&format!("chmod +x {name}"));
     }
     operator.done("lab run steps --deploy lab.toml").unwrap();

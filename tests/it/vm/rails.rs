@@ -1,17 +1,17 @@
-//! `docs/08-integrations/06-gpus.md` on a machine with two NUMA nodes and nine cards, whose driver is loaded again.
+//! `docs/08-integrations/06-gpus.md` on a machine with two NUMA nodes and nine NICs, whose driver is loaded again.
 
 use std::fs;
 
 use anyhow::ensure;
 use netlab::Hardware;
 
-use super::guide::{Guide, PATIENCE};
+use super::guide::{Guide, TIMEOUT};
 use crate::network::gpu_rails::{configuration, places};
 use testkit::cluster::MachineNode;
 use testkit::cluster::assets::RootKind;
 use testkit::eventually;
 
-/// A router, a name for the boot card, a kernel parameter for one rail, and a unit that stands for a mount of Lustre.
+/// A router, a name for the boot NIC, a kernel parameter for one rail, and a unit that stands for a mount of Lustre.
 const MORE: &str = r#"
 [subnet."10.77.0.0/22"]
 routers = "10.77.0.2"
@@ -47,7 +47,7 @@ fn a_machine_with_eight_rails_keeps_them_when_their_driver_is_loaded_again() -> 
     fs::write(guide.directory.join("cluster.toml"), text + MORE)?;
     guide.set()?;
     let cluster = &guide.lab.cluster;
-    let spec = guide.spec("g01", 11)?.cpus(2).cards(9);
+    let spec = guide.spec("g01", 11)?.cpus(2).nics(9);
     let machine =
         cluster.lab().machine_with(&spec, &Hardware::default().two_numa_nodes(), cluster.switch())?;
     let machine = MachineNode { name: "g01".to_owned(), machine };
@@ -78,8 +78,8 @@ fn a_machine_with_eight_rails_keeps_them_when_their_driver_is_loaded_again() -> 
     guide
         .lab
         .ssh(&machine, "systemd-run sh -c 'sleep 2; modprobe -r virtio_net; sleep 5; modprobe virtio_net'")?;
-    events.wait_for_name("leased", PATIENCE)?;
-    eventually("all settings", PATIENCE, || {
+    events.wait_for_name("leased", TIMEOUT)?;
+    eventually("all settings", TIMEOUT, || {
         ensure!(guide.lab.ssh(&machine, indexes)? != before, "the driver is still the old one");
         guide.expect(&machine, SETTINGS, &configured)
     })?;

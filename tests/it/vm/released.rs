@@ -30,7 +30,7 @@ fn boots_and_replaces(first: &Path, second: &Path) -> anyhow::Result<()> {
     let home = cluster.lab().directory().join("origin.home");
     testkit::parts::run(std::process::Command::new(first).args(["init", "--fabric"]).arg(&home));
     let root = cluster.assets().root(RootKind::Busybox)?;
-    let line = Assets::kernel_line("");
+    let line = Assets::kernel_cmdline("");
     for (version, program) in [("1", first), ("2", second)] {
         let more = ["--version", version, "--fast", "--cmdline", &line];
         Assets::find(program)?.build(RootKind::Busybox, &root, &home, &more)?;
@@ -85,7 +85,7 @@ fn an_image_of_the_last_release_boots_after_an_upgrade_and_its_machines_take_the
         RootKind::Debian,
         &root,
         &home,
-        &["--fast", "--cmdline", &Assets::kernel_line("")],
+        &["--fast", "--cmdline", &Assets::kernel_cmdline("")],
     )?;
     let origin = cluster.start_host("origin", home, &[])?;
     let lab = Debian { cluster, origin };

@@ -12,7 +12,7 @@ use testkit::cluster::{Boot, Cluster, HostNode, MachineNode, check_not_downloade
 use testkit::{eventually, this_program};
 
 /// Longest time for one machine to restart, with its neighbours emulated beside it.
-const PATIENCE: Duration = Duration::from_secs(200);
+const TIMEOUT: Duration = Duration::from_secs(200);
 
 fn log_step(cluster: &Cluster, what: &str) {
     println!("{:7.1} s  {what}", cluster.lab().elapsed().as_secs_f64());
@@ -38,7 +38,9 @@ fn a_machine_reboots_into_the_version_of_a_rollout() -> anyhow::Result<()> {
         return Ok(());
     };
     let home = cluster.make_home("origin")?;
-    cluster.assets().image(&home, &["set", "busybox", "--cmdline", &Assets::kernel_line("lab.release=2")])?;
+    cluster
+        .assets()
+        .image(&home, &["set", "busybox", "--cmdline", &Assets::kernel_cmdline("lab.release=2")])?;
     let origin = cluster.start_host("origin", home, &[])?;
     let machine = cluster.power_on_as(&cluster.spec("a").reboots())?;
     machine.booted(RootKind::Busybox)?;
@@ -46,7 +48,7 @@ fn a_machine_reboots_into_the_version_of_a_rollout() -> anyhow::Result<()> {
     // The check passes only under the kernel command line of version 2, and if init may use transparent huge pages.
     let health = "grep -q lab.release=2 /proc/cmdline && grep -q THP_enabled:.1 /proc/1/status";
     origin.operate(&["rollout", "start", "busybox@2", "--yes", "--health", health, "--wait"])?;
-    machine.reaches(&events, "healthy", PATIENCE)?;
+    machine.reaches(&events, "healthy", TIMEOUT)?;
     check_not_downloaded(&events, &["root", "kernel", "first-stage"])
 }
 
@@ -59,7 +61,7 @@ fn a_rollout_stops_at_a_bad_version_and_finishes_a_good_one_by_itself() -> anyho
     };
     let home = cluster.make_home("origin")?;
     for more in ["lab.release=2", "panic=1 rdinit=/none"] {
-        cluster.assets().image(&home, &["set", "busybox", "--cmdline", &Assets::kernel_line(more)])?;
+        cluster.assets().image(&home, &["set", "busybox", "--cmdline", &Assets::kernel_cmdline(more)])?;
     }
     let origin = cluster.start_host("origin", home, &[])?;
     let power_on = |number: u8| {
@@ -88,9 +90,9 @@ fn a_rollout_stops_at_a_bad_version_and_finishes_a_good_one_by_itself() -> anyho
     }
     let events: Vec<EventLog> = machines.iter().map(MachineNode::later_events).collect();
     log_step(&cluster, &start(&origin, "busybox@3")?);
-    machines[0].reaches(&events[0], "starting", PATIENCE)?;
+    machines[0].reaches(&events[0], "starting", TIMEOUT)?;
     log_step(&cluster, "the first machine restarts");
-    let why = machines[0].reaches(&events[0], "returned", PATIENCE)?;
+    let why = machines[0].reaches(&events[0], "returned", TIMEOUT)?;
     log_step(&cluster, &format!("the first machine is back: {why}"));
     ensure!(why.contains("did not come up"), "{why}");
     let went = |event: &&std::sync::Arc<netlab::Event>| {
@@ -99,7 +101,7 @@ fn a_rollout_stops_at_a_bad_version_and_finishes_a_good_one_by_itself() -> anyho
     for log in events.iter().skip(1) {
         ensure!(log.all().iter().filter(went).count() == 0, "another machine also started to upgrade");
     }
-    let status = eventually("somebody is needed", PATIENCE, || {
+    let status = eventually("somebody is needed", TIMEOUT, || {
         let status = origin.command(&["rollout", "status"]).output().ok()?;
         (status.status.code() == Some(2)).then_some(status)
     })?;
@@ -111,11 +113,11 @@ fn a_rollout_stops_at_a_bad_version_and_finishes_a_good_one_by_itself() -> anyho
     start(&origin, "busybox@2")?;
     for (machine, log) in machines.iter().zip(&events) {
         // Every machine must have staged the version before the origin goes offline.
-        machine.reaches(log, "staged", PATIENCE)?;
+        machine.reaches(log, "staged", TIMEOUT)?;
     }
     origin.process.kill()?;
     for (machine, log) in machines.iter().zip(&events) {
-        machine.reaches(log, "healthy", PATIENCE)?;
+        machine.reaches(log, "healthy", TIMEOUT)?;
         check_not_downloaded(log, &["root", "kernel", "first-stage"])?;
         log_step(&cluster, &format!("{} is healthy, and downloaded nothing again", machine.name));
     }
@@ -136,7 +138,7 @@ fn a_canary_that_hangs_boots_the_old_version_after_back() -> anyhow::Result<()> 
         return Ok(());
     };
     let home = cluster.make_home("origin")?;
-    let hangs = Assets::kernel_line("panic=0 rdinit=/none");
+    let hangs = Assets::kernel_cmdline("panic=0 rdinit=/none");
     cluster.assets().image(&home, &["set", "busybox", "--cmdline", &hangs])?;
     let origin = cluster.start_host("origin", home, &[])?;
     let power_on = |name: &str, number: u8| {
@@ -151,7 +153,7 @@ fn a_canary_that_hangs_boots_the_old_version_after_back() -> anyhow::Result<()> 
     let resume = "echo resumed from $BOOTFABRIC_TO >/dev/console";
     origin.operate(&["rollout", "start", "busybox@2", "--yes", "--drain", "true", "--resume", resume])?;
     let canary = &machines[0].machine;
-    eventually("the canary to hang", PATIENCE, || {
+    eventually("the canary to hang", TIMEOUT, || {
         canary.console().text().contains("Kernel panic").then_some(())
     })?;
     log_step(&cluster, &origin.operate(&["rollout", "back"])?);
@@ -160,7 +162,7 @@ fn a_canary_that_hangs_boots_the_old_version_after_back() -> anyhow::Result<()> 
         let is_shown = |status: &std::process::Output| {
             status.status.code() == Some(code) && String::from_utf8_lossy(&status.stdout).contains(text)
         };
-        eventually(text, PATIENCE, || status().filter(is_shown)).with_context(|| format!("{:?}", status()))
+        eventually(text, TIMEOUT, || status().filter(is_shown)).with_context(|| format!("{:?}", status()))
     };
     shows(1, "down from an earlier rollout")?;
 
@@ -183,7 +185,7 @@ fn a_canary_that_is_cut_off_keeps_its_step_and_rolls_back() -> anyhow::Result<()
         return Ok(());
     };
     let home = cluster.make_home("origin")?;
-    cluster.assets().image(&home, &["set", "busybox", "--cmdline", &Assets::kernel_line("lab.bad=1")])?;
+    cluster.assets().image(&home, &["set", "busybox", "--cmdline", &Assets::kernel_cmdline("lab.bad=1")])?;
     let origin = cluster.start_host("origin", home, &[])?;
     let canary = cluster.power_on_as(&cluster.spec("a").reboots())?;
     canary.booted(RootKind::Busybox)?;
@@ -199,24 +201,24 @@ fn a_canary_that_is_cut_off_keeps_its_step_and_rolls_back() -> anyhow::Result<()
     origin.operate(&[&["rollout", "start", "busybox@2", "--yes"], commands.as_flattened()].concat())?;
 
     // No other node learns that the drain is over, so the machine must not reboot.
-    console.wait_for("drain began", PATIENCE)?;
+    console.wait_for("drain began", TIMEOUT)?;
     split()?;
     console.send(": >/run/empty\n")?;
-    canary.reaches(&events, "starting", PATIENCE)?;
-    events.wait_for_name("peer-down", PATIENCE)?;
+    canary.reaches(&events, "starting", TIMEOUT)?;
+    events.wait_for_name("peer-down", TIMEOUT)?;
     ensure!(!console.contains("lab.bad=1"), "it rebooted alone: {}", canary.machine.describe());
     cluster.switch().heal()?;
 
     // The new kernel starts alone, and the only node that has the step forgets it.
-    console.wait_for("lab.bad=1", PATIENCE)?;
+    console.wait_for("lab.bad=1", TIMEOUT)?;
     split()?;
     origin.process.kill()?;
-    events.wait_for_name("phase-failed", PATIENCE)?;
+    events.wait_for_name("phase-failed", TIMEOUT)?;
     let origin = cluster.start_host("origin-again", origin.home.clone(), &[])?;
     cluster.switch().heal()?;
-    let why = canary.reaches(&events, "returned", PATIENCE)?;
+    let why = canary.reaches(&events, "returned", TIMEOUT)?;
     ensure!(why.contains("not healthy") && console.contains("resumed from 2"), "{why}");
-    eventually("the failure in the status", PATIENCE, || {
+    eventually("the failure in the status", TIMEOUT, || {
         origin.command(&["rollout", "status"]).output().ok().filter(|status| status.status.code() == Some(2))
     })?;
     Ok(())
@@ -234,7 +236,7 @@ fn a_machine_that_hangs_in_a_new_version_is_reset_and_returns() -> anyhow::Resul
     };
     let home = cluster.make_home("origin")?;
     let assets = cluster.assets();
-    let line = Assets::kernel_line("");
+    let line = Assets::kernel_cmdline("");
     let more = ["--version", "2", "--fast", "--modules", "softdog", "--cmdline", &line];
     assets.build(RootKind::Busybox, &assets.root(RootKind::Busybox)?, &home, &more)?;
     let origin = cluster.start_host("origin", home, &[])?;
@@ -243,9 +245,9 @@ fn a_machine_that_hangs_in_a_new_version_is_reset_and_returns() -> anyhow::Resul
     let events = machine.later_events();
     let start = ["rollout", "start", "busybox@2", "--yes", "--patience", "60", "--health", HANGS];
     log_step(&cluster, &origin.operate(&start)?);
-    machine.reaches(&events, "checking", PATIENCE)?;
+    machine.reaches(&events, "checking", TIMEOUT)?;
     log_step(&cluster, "the machine tries the new version");
-    log_step(&cluster, &machine.reaches(&events, "returned", PATIENCE)?);
+    log_step(&cluster, &machine.reaches(&events, "returned", TIMEOUT)?);
     let console = machine.machine.console().text();
     ensure!(console.contains("softdog: Initiating system reboot"), "{}", machine.machine.describe());
     Ok(())

@@ -29,7 +29,7 @@ const PACE: Duration = Duration::from_millis(250);
 /// Prints the process id of the booted system's node.
 const SERVICE: &str = "systemctl show -P MainPID bootfabric";
 /// Longest time from a reboot or kexec to the next event.
-const PATIENCE: Duration = Duration::from_secs(400);
+const TIMEOUT: Duration = Duration::from_secs(400);
 
 fn power_on(bench: &Debian, spec: MachineSpec) -> anyhow::Result<MachineNode> {
     bench.cluster.power_on_as(&spec.memory_mib(MEMORY_MIB).reboots().failure("[fail]"))
@@ -123,7 +123,7 @@ fn boots(bench: &Debian, machine: &MachineNode) -> anyhow::Result<String> {
 #[test]
 #[ignore = "verify: only a machine runs Debian through a kexec"]
 fn an_overlay_root_survives_upgrades_and_a_kexec() -> anyhow::Result<()> {
-    let line = Assets::kernel_line("bootfabric.hash=no bootfabric.lazy=yes");
+    let line = Assets::kernel_cmdline("bootfabric.hash=no bootfabric.lazy=yes");
     let Some(bench) = Debian::new("overlay", Boot::Bios, &["--cmdline", &line])? else { return Ok(()) };
     let log_server = configured::prepare(&bench)?;
     let machine = power_on(&bench, bench.cluster.spec("a"))?;
@@ -146,7 +146,7 @@ fn an_overlay_root_survives_upgrades_and_a_kexec() -> anyhow::Result<()> {
 
     let home = bench.cluster.make_home("next")?;
     // First the version that the origin has, so that the next one is newer.
-    for line in [line, Assets::kernel_line("bootfabric.root-size=160M lab.release=2")] {
+    for line in [line, Assets::kernel_cmdline("bootfabric.root-size=160M lab.release=2")] {
         bench.cluster.assets().set(bench.cluster.root(), &home, &["--cmdline", &line])?;
     }
     let origin = bench.origin.node.address.to_string();
@@ -217,14 +217,14 @@ fn roots_copied_from_elsewhere_boot_in_the_modes_that_unpack() -> anyhow::Result
     };
     let home = cluster.lab().directory().join("origin.home");
     ensure!(Command::new(program).args(["init", "--fabric"]).arg(&home).status()?.success(), "no fabric");
-    let line = Assets::kernel_line("bootfabric.seed=none");
+    let line = Assets::kernel_cmdline("bootfabric.seed=none");
     let more = ["--version", "1", "--fast", "--no-root-modules", "--root-mode", "zram", "--cmdline", &line];
     cluster.assets().build(cluster.root(), &copied_root(&cluster)?, &home, &more)?;
     let origin = cluster.start_host("origin", home, &[])?;
     let bench = Debian { cluster, origin };
     network::prepare(&bench)?;
-    let zram = power_on(&bench, bench.cluster.spec("zram").cards(2))?;
-    let tmpfs = power_on(&bench, bench.origin.direct("tmpfs", 9, "bootfabric.root=tmpfs")?.cards(2))?;
+    let zram = power_on(&bench, bench.cluster.spec("zram").nics(2))?;
+    let tmpfs = power_on(&bench, bench.origin.direct("tmpfs", 9, "bootfabric.root=tmpfs")?.nics(2))?;
     let mut identities = Vec::new();
     for (machine, mounted) in [(&tmpfs, "bootfabric / tmpfs"), (&zram, "/dev/zram[0-9]* / ext4")] {
         boots(&bench, machine)?;
@@ -285,7 +285,7 @@ fn unpacked(bench: &Debian, machine: &MachineNode, mounted: &str) -> anyhow::Res
 
 /// Boots one machine in `mode`.
 fn boots_in(name: &'static str, boot: Boot, mode: &str) -> anyhow::Result<()> {
-    let line = Assets::kernel_line("bootfabric.seed=none");
+    let line = Assets::kernel_cmdline("bootfabric.seed=none");
     let Some(bench) = Debian::new(name, boot, &["--root-mode", mode, "--cmdline", &line])? else {
         return Ok(());
     };
@@ -377,7 +377,7 @@ content = "PermitRootLogin yes\nPermitEmptyPasswords yes\nUseDNS no\n"
     );
     std::fs::write(&recipe, text)?;
     let recipe = recipe.to_str().context("a path")?;
-    let line = Assets::kernel_line("");
+    let line = Assets::kernel_cmdline("");
     cluster.assets().image(home, &["build", recipe, "--fast", "--modules", "virtio", "--cmdline", &line])?;
     cluster.assets().image(home, &["release", name])
 }
@@ -454,7 +454,7 @@ fn one_configuration_works_on_debian_with_and_without_systemd() -> anyhow::Resul
 #[test]
 #[ignore = "soak: ten boots of a Debian take a quarter of an hour"]
 fn ten_reboots_after_damage_bring_the_root_back() -> anyhow::Result<()> {
-    let line = Assets::kernel_line("bootfabric.root-size=160M");
+    let line = Assets::kernel_cmdline("bootfabric.root-size=160M");
     let Some(bench) = Debian::new("damage", Boot::Bios, &["--cmdline", &line])? else { return Ok(()) };
     let machine = power_on(&bench, bench.cluster.spec("a"))?;
     let hash = machine.booted(bench.cluster.root())?;

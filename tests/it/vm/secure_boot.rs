@@ -84,7 +84,7 @@ impl Site {
 
     /// Makes the next version, with `more` kernel arguments.
     fn add_version(&self, more: &str) -> anyhow::Result<String> {
-        self.origin.operate(&["image", "set", "busybox", "--cmdline", &Assets::kernel_line(more)])
+        self.origin.operate(&["image", "set", "busybox", "--cmdline", &Assets::kernel_cmdline(more)])
     }
 
     fn part(&self, version: &str, part: &str) -> anyhow::Result<Vec<u8>> {
@@ -134,17 +134,17 @@ fn site_dhcp(site: &Site, switch: &Switch, address: &str, range: &str) -> anyhow
     Ok(server)
 }
 
-/// Boots the signed image as a vendor's server does: the boot entry names no card, and replaces the kernel line.
-/// The machine's first card is on a storage network with a DHCP server. Returns the errors of its first stage.
-fn boot_with_two_cards(site: &Site, name: &str) -> anyhow::Result<Vec<String>> {
+/// Boots the signed image as a vendor's server does: the boot entry names no NIC, and replaces the kernel command line.
+/// The machine's first NIC is on a storage network with a DHCP server. Returns the errors of its first stage.
+fn boot_with_two_nics(site: &Site, name: &str) -> anyhow::Result<Vec<String>> {
     let hardware = Hardware::default().boot_program(&site.path("busybox@2.signed.efi"), "boot.efi \"x -- y");
-    // The second card gets the address that the configuration knows.
+    // The second NIC gets the address that the configuration knows.
     let first = Mac([0x52, 0x54, 0, 0x5b ^ 1, 0, 1]);
-    let spec = MachineSpec::new(name, Firmware::uefi()).memory_mib(MEMORY_MIB).mac(first).cards(2).reboots();
+    let spec = MachineSpec::new(name, Firmware::uefi()).memory_mib(MEMORY_MIB).mac(first).nics(2).reboots();
     let machine = site.cluster.lab().machine_with(&spec, &hardware, site.cluster.switch())?;
     let machine = MachineNode { name: name.to_owned(), machine };
     let storage = site.cluster.lab().switch(&format!("{name}-storage"))?;
-    machine.machine.move_card(0, &storage)?;
+    machine.machine.move_nic(0, &storage)?;
     let server = site_dhcp(site, &storage, "10.88.0.1/24", "10.88.0.10,10.88.0.20")?;
 
     assert_eq!(checked(&machine, machine.events())?, ("busybox@2".into(), true));
@@ -170,13 +170,13 @@ fn boot_with_two_cards(site: &Site, name: &str) -> anyhow::Result<Vec<String>> {
 fn a_machine_finds_its_card_and_its_line_without_help_from_the_firmware() -> anyhow::Result<()> {
     let Some(site) = Site::new("cards", "")? else { return Ok(()) };
     site.part("busybox@2", "signed.efi")?;
-    assert_eq!(boot_with_two_cards(&site, "direct")?, Vec::<String>::new());
+    assert_eq!(boot_with_two_nics(&site, "direct")?, Vec::<String>::new());
 
-    // Now neither lease names a node, so the machine has to try the wrong card first.
+    // Now neither lease names a node, so the machine has to try the wrong NIC first.
     site.origin.process.kill()?;
     let _node = site.cluster.start_host("quiet", site.origin.home.clone(), &["--dhcp", "off"])?;
     site_dhcp(&site, site.cluster.switch(), "10.77.3.254/22", "10.77.3.241,10.77.3.249,255.255.252.0")?;
-    let errors = boot_with_two_cards(&site, "second-try")?;
+    let errors = boot_with_two_nics(&site, "second-try")?;
     assert_eq!(errors.len(), 1, "{errors:?}");
     Ok(())
 }
@@ -232,7 +232,7 @@ fn a_machine_of_a_private_fabric_is_admitted_once() -> anyhow::Result<()> {
     let home = cluster.lab().directory().join("origin.home");
     let assets = cluster.assets();
     run(Command::new(program).args(["init", "--private", "--secure-boot", "--fabric"]).arg(&home));
-    let more = ["--fast", "--no-root-modules", "--cmdline", &Assets::kernel_line("")];
+    let more = ["--fast", "--no-root-modules", "--cmdline", &Assets::kernel_cmdline("")];
     assets.build(RootKind::Busybox, &assets.root(RootKind::Busybox)?, &home, &more)?;
     let site = Site { origin: cluster.start_host("origin", home, &[])?, cluster };
     site.configure("kernel-args = 'lab.own=1'")?;

@@ -78,7 +78,7 @@ fn lab(name: &'static str, stand_in: Option<StandIn>) -> anyhow::Result<Option<D
     run(Command::new(program).args(["init", "--fabric"]).arg(&home));
     let arguments = stand_in.map_or_default(StandIn::kernel_args);
     // Denials are audit messages.
-    let line = Assets::kernel_line(&format!(
+    let line = Assets::kernel_cmdline(&format!(
         "{arguments} security=selinux enforcing=1 bootfabric.zram=lz4 bootfabric.hash=no"
     ))
     .replace("audit=0", "audit_backlog_limit=8192");

@@ -12,7 +12,7 @@ use std::time::{Duration, Instant};
 use anyhow::{Context, bail, ensure};
 use fabric::trust::RootMode;
 use model::event::{Event, Record};
-use model::kernel_line::root::{RootOptions, Seed};
+use model::kernel_cmdline::root::{RootOptions, Seed};
 use model::node_options::NodeConfig;
 use netlab::Host;
 use operator::home::Home;
@@ -24,7 +24,7 @@ use testkit::first_stage::carry_voucher;
 
 /// Longest time from a change among the sharing nodes until their shares are adapted: half a minute until a dead
 /// neighbour does not count any more, and a few reviews.
-const PATIENCE: Duration = Duration::from_secs(150);
+const TIMEOUT: Duration = Duration::from_secs(150);
 
 /// Prefix length of the default subnet.
 const PREFIX: u8 = 22;
@@ -146,7 +146,7 @@ impl Agent {
     }
 
     fn wait(&mut self, what: &str, wanted: impl Fn(&Event) -> bool) -> anyhow::Result<Event> {
-        let deadline = Instant::now() + PATIENCE;
+        let deadline = Instant::now() + TIMEOUT;
         loop {
             let event = self.events.recv_timeout(deadline.saturating_duration_since(Instant::now()));
             let event = event.with_context(|| format!("{} does not report {what}", self.name))?;
@@ -203,7 +203,7 @@ impl Drop for Agent {
 
 /// Waits until `agents`, which are all `sharers`, together hold exactly two copies of the root.
 fn settled(agents: &mut [Agent], sharers: u32) -> anyhow::Result<()> {
-    let deadline = Instant::now() + PATIENCE;
+    let deadline = Instant::now() + TIMEOUT;
     loop {
         let shares: Vec<Share> = agents.iter_mut().filter_map(|agent| agent.last_share().cloned()).collect();
         let held: u64 = shares.iter().map(|share| share.held).sum();
@@ -232,7 +232,7 @@ fn kept(agents: &[Agent]) -> Vec<u64> {
 fn trimmed(agents: &[Agent]) -> anyhow::Result<()> {
     for agent in agents {
         let held = agent.share.as_ref().context("no share")?.held;
-        eventually("freed space", PATIENCE, || agent.used().ok().filter(|used| *used < held + held / 20))?;
+        eventually("freed space", TIMEOUT, || agent.used().ok().filter(|used| *used < held + held / 20))?;
     }
     Ok(())
 }
@@ -279,10 +279,10 @@ fn agents_keep_two_copies_while_nodes_join_and_leave() -> anyhow::Result<()> {
     let mut command = old.host.command(bench.debian.cluster.program());
     let successor = old.host.spawn("successor", command.args(["agent", "--take-over"]).arg(&old.state))?;
     let events = old.host.events();
-    let took_over = events.wait_for_name("took-over", PATIENCE).with_context(|| successor.describe())?;
+    let took_over = events.wait_for_name("took-over", TIMEOUT).with_context(|| successor.describe())?;
     ensure!(took_over.number("fetched") == Some(0), "{:?}", took_over.value);
     let again = |event: &netlab::Event| event.is("root-shared") && event.number("sharers") == Some(3);
-    let share = events.wait_for("its share", PATIENCE, again)?;
+    let share = events.wait_for("its share", TIMEOUT, again)?;
     let held = old.share.as_ref().context("no share")?.held;
     ensure!((share.number("held"), share.number("lacking")) == (Some(held), Some(0)), "{:?}", share.value);
     agents.iter_mut().for_each(|agent| drop(agent.last_share().cloned()));
@@ -292,7 +292,7 @@ fn agents_keep_two_copies_while_nodes_join_and_leave() -> anyhow::Result<()> {
 
 /// Returns the MiB of memory that the fourth sharing machine uses, with its root in `mode`.
 fn fourth_of_four(name: &'static str, mode: &str) -> anyhow::Result<Option<u64>> {
-    let line = Assets::kernel_line("bootfabric.seed=share");
+    let line = Assets::kernel_cmdline("bootfabric.seed=share");
     let Some(bench) = Bench::new(name, &["--root-mode", mode, "--cmdline", &line])? else { return Ok(None) };
     let agents = bench.three()?;
     let machine =
@@ -305,7 +305,7 @@ fn fourth_of_four(name: &'static str, mode: &str) -> anyhow::Result<Option<u64>>
         let bytes = event.number("bytes").unwrap_or(0);
         event.is("root-shared") && event.number("sharers") == Some(4) && held < bytes / 3 * 2
     };
-    let share = machine.events().wait_for("its share", PATIENCE, down)?;
+    let share = machine.events().wait_for("its share", TIMEOUT, down)?;
     bench.debian.sound(&machine)?;
     // The node frees the memory some seconds after the event. Until then the blob is whole, and not in `partial`.
     let room = format!(

@@ -15,7 +15,7 @@ const LAB: &str = include_str!("../../../docs/examples/lab/site.toml");
 const STEPS: &str = include_str!("../../../docs/examples/lab/site.steps");
 /// The line of the guide's lab that names its image.
 const RECIPE: &str = "source = \"base.toml\"";
-/// One more machine, for whose card the image has no driver. Its fixed version keeps it out of the rollout.
+/// One more machine, for whose NIC the image has no driver. Its fixed version keeps it out of the rollout.
 const ODD: &str =
     "\n[machine.odd]\nswitch = 'office'\nserial = false\ncard = 'e1000e'\nimage = 'base@1'\non = false\n";
 
@@ -128,7 +128,7 @@ fn odd_machine_shows_its_failure(evening: &Evening) -> anyhow::Result<()> {
     evening.run(&["power", "off", "odd"])?;
     let screen = screen?;
     ensure!(screen.contains("[fail] link"), "the screen of odd names no failed phase:\n{screen}");
-    // The vendor and device of the card. The screen wraps long lines.
+    // The vendor and device of the NIC. The screen wraps long lines.
     ensure!(
         screen.replace('\n', "").contains("8086:10d3"),
         "the screen of odd does not name its NIC:\n{screen}"

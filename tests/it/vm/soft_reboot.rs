@@ -16,7 +16,7 @@ use testkit::cluster::{Boot, Cluster, MachineNode, check_not_downloaded};
 use testkit::{eventually, this_program};
 
 /// Longest time from the start of a rollout until the end of the machine's trial.
-const PATIENCE: Duration = Duration::from_secs(1200);
+const TIMEOUT: Duration = Duration::from_secs(1200);
 /// A network that the first stage cannot use, scratch, and a module whose option can be set only once.
 const CONFIGURATION: &str = "
 [all.network.bond0]
@@ -53,7 +53,7 @@ fn roll_out(
         lab.origin.command(&["rollout", "start", "--yes", "--restart", "soft"]).args(arguments).output()?;
     ensure!(output.status.success(), "{output:?}");
     let has_ended = |event: &netlab::Event| is_step(event, "healthy") || is_step(event, "failed");
-    let end = events.wait_for("the end of the trial", PATIENCE, has_ended);
+    let end = events.wait_for("the end of the trial", TIMEOUT, has_ended);
     let end = end.with_context(|| machine.machine.describe())?;
     ensure!(is_step(&end, state), "{end:?}: {}", machine.machine.describe());
     lab.log(&format!("{arguments:?}: {state}"));
@@ -83,7 +83,7 @@ fn check_broken_version(lab: &Debian, machine: &MachineNode) -> anyhow::Result<(
     ensure!(is_explained, "{}", machine.machine.describe());
     let status = || String::from_utf8(lab.origin.command(&["rollout", "status"]).output().ok()?.stdout).ok();
     let failed = || status().filter(|text| text.contains("not healthy after"));
-    let text = eventually("the status has the reason", PATIENCE, failed)?;
+    let text = eventually("the status has the reason", TIMEOUT, failed)?;
     let reason = "mount /srv/multipath and 1 more worked before, and failed";
     ensure!(text.contains("0 of 1 healthy") && text.contains(reason), "{text}");
     Ok(())
@@ -111,7 +111,7 @@ fn debian_13_keeps_its_volumes_in_soft_reboots_and_refuses_a_version_that_breaks
     remove.args(["--delete", "--wildcards", "-f", &file("root.tar"), "*/multipathd.service"]);
     ensure!(remove.status()?.success(), "cannot remove the multipath daemon");
     let kernel = assets.kernel()?.display().to_string();
-    let line = Assets::kernel_line("");
+    let line = Assets::kernel_cmdline("");
     let other_kernel = ["--name", "trixie", "--kernel", &kernel, "--modules", "virtio", "--cmdline", &line];
     assets.image(&home, &[&["build", &file("root.tar"), "--fast"][..], &other_kernel].concat())?;
     let configuration =

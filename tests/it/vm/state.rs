@@ -51,7 +51,7 @@ fn etcd_keeps_its_data_and_does_not_start_without_its_disk() -> anyhow::Result<(
     )?;
     fs::rename(&aside, &mirror)?;
     guide.set()?;
-    eventually("the mirror", crate::vm::guide::PATIENCE, || {
+    eventually("the mirror", crate::vm::guide::TIMEOUT, || {
         guide.expect(&first, "mountpoint -q /srv/data; echo mirrored >/srv/data/file; sync", "")
     })?;
     guide.lab.ssh(&first, "mdadm --wait /dev/md/data; sync")?;
@@ -66,19 +66,19 @@ fn etcd_keeps_its_data_and_does_not_start_without_its_disk() -> anyhow::Result<(
         "systemctl is-system-running --wait || systemctl show -P ActiveState -P AssertResult etcd | sort
         journalctl -q -t etcd; touch /var/lib/etcd/file 2>&1 | grep -o Read-only";
     guide.expect(&second, script, "degraded\ninactive\nno\nRead-only")?;
-    eventually("the reason", crate::vm::guide::PATIENCE, || {
+    eventually("the reason", crate::vm::guide::TIMEOUT, || {
         let status = output(&mut guide.lab.origin.ask(&["status"]))?;
         ensure!(status.contains(SERIAL) && status.contains("do not start"), "{status}");
         guide.lab.log(&status);
         Ok(())
     })?;
-    eventually("half of the mirror", crate::vm::guide::PATIENCE, || {
+    eventually("half of the mirror", crate::vm::guide::TIMEOUT, || {
         guide.expect(&second, "cat /srv/data/file", "mirrored")
     })?;
 
     guide.edit(SERIAL, "OTHER")?;
     guide.set()?;
-    eventually("etcd", crate::vm::guide::PATIENCE, || {
+    eventually("etcd", crate::vm::guide::TIMEOUT, || {
         guide.expect(&second, "etcdctl get key --print-value-only", "kept")
     })?;
     guide.expect(
@@ -86,6 +86,6 @@ fn etcd_keeps_its_data_and_does_not_start_without_its_disk() -> anyhow::Result<(
         "cat /etc/etcd/site.conf /etc/etcd/own.conf; ls /etc/etcd/conf.d",
         "site = south\nown",
     )?;
-    eventually("no problem", crate::vm::guide::PATIENCE, || guide.lab.origin.operate(&["config", "status"]))?;
+    eventually("no problem", crate::vm::guide::TIMEOUT, || guide.lab.origin.operate(&["config", "status"]))?;
     guide.lab.sound(&second)
 }

@@ -54,7 +54,7 @@ fn lead(guide: &Guide, machine: &MachineNode) -> anyhow::Result<(f64, f64)> {
 
 /// Waits until all clocks are within a second. Returns their lead.
 fn agreement(guide: &Guide, machines: &[&MachineNode]) -> anyhow::Result<f64> {
-    eventually("the clocks to agree", crate::vm::guide::PATIENCE, || {
+    eventually("the clocks to agree", crate::vm::guide::TIMEOUT, || {
         let leads =
             machines.iter().map(|machine| lead(guide, machine)).collect::<anyhow::Result<Vec<_>>>()?;
         let least = leads.iter().map(|(least, _)| *least).fold(f64::MAX, f64::min);

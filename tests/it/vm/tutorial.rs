@@ -9,7 +9,9 @@ use testkit::parts::has;
 #[test]
 #[ignore = "soak: builds a Debian with Slurm, and boots it three times"]
 fn the_tutorial_ends_with_a_job_that_writes_to_the_shared_home() {
-    let page = fs::read_to_string(concat!(env!("CARGO_MANIFEST_DIR"), "/docs/08-integrations/04-slurm-tutorial.md")).unwrap();
+    let page =
+        fs::read_to_string(concat!(env!("CARGO_MANIFEST_DIR"), "/docs/08-integrations/04-slurm-tutorial.md"))
+            .unwrap();
     let mut script = "PATH=$PWD:$PATH; trap 'bootfabric lab destroy || true' EXIT\n".to_owned();
     let mut expected = Vec::new();
     for [prose, block] in page.split("```").collect::<Vec<_>>().as_chunks().0 {

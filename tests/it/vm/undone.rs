@@ -48,7 +48,7 @@ fn power_on(guide: &Guide, time: &str) -> anyhow::Result<Vec<MachineNode>> {
 
 /// Waits until all machines say that they have undone the `entry`.
 fn wait_until_undone(guide: &Guide, entry: &str) -> anyhow::Result<()> {
-    eventually(&format!("all machines to undo {entry}"), crate::vm::guide::PATIENCE, || {
+    eventually(&format!("all machines to undo {entry}"), crate::vm::guide::TIMEOUT, || {
         let output = guide.lab.origin.command(&["config", "status", "--json"]).output()?;
         let status: Value = serde_json::from_slice(&output.stdout)?;
         let problems = each(&status["machines"]).filter_map(|machine| machine["problem"].as_str());
@@ -86,7 +86,7 @@ fn machines_with_systemd_survive_harmful_changes_and_take_a_good_one_in_waves() 
         set(&guide, entries)?;
         wait_until_undone(&guide, name)?;
         for machine in &machines {
-            eventually("the earlier setting", crate::vm::guide::PATIENCE, || {
+            eventually("the earlier setting", crate::vm::guide::TIMEOUT, || {
                 guide.expect(machine, script, as_before)
             })?;
             guide.lab.sound(machine)?;
@@ -106,7 +106,7 @@ fn machines_with_systemd_survive_harmful_changes_and_take_a_good_one_in_waves() 
     // A file that makes its unit fail cuts nobody off. The unit must run again with the earlier file.
     let has_state = |state| {
         let script = "systemctl show --property=ActiveState --value nftables";
-        eventually(state, crate::vm::guide::PATIENCE, || {
+        eventually(state, crate::vm::guide::TIMEOUT, || {
             machines.iter().try_for_each(|machine| guide.expect(machine, script, state))
         })
     };
@@ -157,7 +157,7 @@ fn count_only_new_failures(guide: &Guide, canary: &MachineNode) -> anyhow::Resul
 fn reboot_without_the_operator(guide: &Guide, machines: &[MachineNode]) -> anyhow::Result<()> {
     let origin = &guide.lab.origin;
     ensure!(set_in_waves(guide, GOOD, &["--no-wait", "--max-down", "2"])?, "the waves do not start");
-    eventually("the canary to begin", crate::vm::guide::PATIENCE, || {
+    eventually("the canary to begin", crate::vm::guide::TIMEOUT, || {
         let log: Value = serde_json::from_str(&origin.operate(&["rollout", "log", "--json"])?)?;
         ensure!(log[0]["machines"][0]["state"] == "checking", "{log}");
         Ok(())
@@ -165,16 +165,16 @@ fn reboot_without_the_operator(guide: &Guide, machines: &[MachineNode]) -> anyho
     origin.process.kill()?;
     for machine in machines {
         let script = "cat /etc/motd; grep -o 'lab.waves=[0-9]' /proc/cmdline";
-        eventually("the change and its reboot", crate::vm::guide::PATIENCE, || {
+        eventually("the change and its reboot", crate::vm::guide::TIMEOUT, || {
             guide.expect(machine, script, "in waves\nlab.waves=1")
         })?;
     }
-    eventually("the waves to be done", crate::vm::guide::PATIENCE, || {
+    eventually("the waves to be done", crate::vm::guide::TIMEOUT, || {
         guide.lab.ssh(&machines[0], "/run/bootfabric/bin/bootfabric rollout status")
     })?;
 
     let returned = guide.lab.cluster.start_host("returned", origin.home.clone(), &[])?;
-    eventually("the operator to finish them", crate::vm::guide::PATIENCE, || {
+    eventually("the operator to finish them", crate::vm::guide::TIMEOUT, || {
         returned.operate(&["rollout", "finish"])
     })?;
     let status = returned.operate(&["config", "status", "--wait"])?;

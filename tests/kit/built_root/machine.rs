@@ -20,7 +20,7 @@ use crate::parts::run;
 use crate::{TIMEOUT, eventually, this_program};
 
 /// Makes the current directory a root, with the program `$1`, the file of events `$2` and the shared directory `$3`.
-/// Then it runs the other arguments. The kernel line ends with the variable `ARGUMENTS`, and the agent reads `COMMANDS`.
+/// Then it runs the other arguments. The kernel command line ends with the variable `ARGUMENTS`, and the agent reads `COMMANDS`.
 const MOUNT: &str = r#"mkdir -p cluster run/bootfabric/bin
 touch dev/null run/events run/bootfabric/bin/bootfabric "$2"
 mount -t proc proc proc; mount -t sysfs -o ro sysfs sys; mount --bind /dev/null dev/null
@@ -51,7 +51,7 @@ struct Offer {
     arguments: String,
 }
 
-/// Returns the hardware address that the guides give the machine at 10.77.0.`NUMBER`.
+/// Returns the MAC address that the guides give the machine at 10.77.0.`NUMBER`.
 fn mac_of(address: Ipv4Addr) -> String {
     format!("52:54:00:00:00:{}", address.octets()[3])
 }
@@ -105,7 +105,7 @@ impl Site {
         self.start(host, address)
     }
 
-    /// Reboots a machine with its own key, but with the hardware address and the address of the one at 10.77.0.`number`.
+    /// Reboots a machine with its own key, but with the MAC address and the address of the one at 10.77.0.`number`.
     pub fn reset_as(&self, machine: Machine, number: u8) -> anyhow::Result<Machine> {
         let Machine { host, agent, .. } = machine;
         agent.kill()?;

@@ -85,7 +85,7 @@ impl Assets {
 
     /// Returns the kernel arguments of lab images, followed by `more`.
     #[must_use]
-    pub fn kernel_line(more: &str) -> String {
+    pub fn kernel_cmdline(more: &str) -> String {
         format!("{LAB_CMDLINE} {more}")
     }
 
@@ -125,7 +125,7 @@ impl Assets {
     /// If an asset is missing or the program cannot build the image.
     pub fn disk_home(&self, kind: RootKind, line: &str, home: &Path) -> anyhow::Result<()> {
         self.copy_cached(kind, true, home)?;
-        self.set(kind, home, &["--cmdline", &Self::kernel_line(line)])
+        self.set(kind, home, &["--cmdline", &Self::kernel_cmdline(line)])
     }
 
     /// Copies a directory from the cache to `home`. Processes wait for each other. After a change of the program the

@@ -278,7 +278,7 @@ fn begin_root(cluster: &Cluster, name: &str, seeders: [&Port; 2]) -> anyhow::Res
     Ok((machine, at))
 }
 
-/// Finds a hardware address whose DHCP requests `responder` answers while all of `nodes` are alive.
+/// Finds a MAC address whose DHCP requests `responder` answers while all of `nodes` are alive.
 ///
 /// # Errors
 /// If a node's id is malformed, or no address fits.

@@ -111,7 +111,7 @@ impl Site {
         rack.start_again(self.home.http_port)
     }
 
-    /// Gives the server of that rack the URL with the present `http-port`, as `docs/04-networking/04-racks.md` asks.
+    /// Gives the server of that rack the URL with the present `http-port`, as `docs/04-networking/07-firewalls.md` asks.
     pub fn update_site_url(&mut self) -> anyhow::Result<()> {
         let Some(rack) = &mut self.guest_rack else { return Ok(()) };
         rack.server.kill()?;

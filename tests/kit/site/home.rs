@@ -415,7 +415,7 @@ impl Home {
         format!("{}-laptop", self.stage.fabric)
     }
 
-    /// Returns the hardware address of the operator's computer.
+    /// Returns the MAC address of the operator's computer.
     pub fn mac(&self) -> Mac {
         mac_of(&self.computer())
     }

@@ -51,7 +51,7 @@ pub struct Machine {
     pub sickness: Option<Sickness>,
     pub is_paused: bool,
     pub free_mib: u64,
-    /// The name of the machine that has the same hardware address or key.
+    /// The name of the machine that has the same MAC address or key.
     pub twin: Option<String>,
     /// The program of its next boot only, in place of the fabric's.
     pub next_program: Option<PathBuf>,
@@ -83,7 +83,7 @@ pub(super) fn plug(
     Ok(host)
 }
 
-/// Returns the hardware address of the computer `name`.
+/// Returns the MAC address of the computer `name`.
 pub(super) fn mac_of(name: &str) -> Mac {
     let [a, b, c, d, e, ..] = *blake3::hash(name.as_bytes()).as_bytes();
     Mac([2, a, b, c, d, e])

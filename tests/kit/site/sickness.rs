@@ -43,7 +43,7 @@ pub enum Sickness {
     Vpn,
     /// Another web server gets the requests for its HTTP port.
     PortTaken,
-    /// A clone with its hardware address boots in the next rack.
+    /// A clone with its MAC address boots in the next rack.
     SameMac,
     /// A clone with its node key boots in the next rack.
     SameKey,

@@ -7,7 +7,7 @@ use std::process::{Child, Command, Output, Stdio};
 use std::time::Duration;
 
 use anyhow::{Context, ensure};
-use model::kernel_line::Parsed;
+use model::kernel_cmdline::Parsed;
 use netlab::{LinkShape, Process};
 
 use super::{DEADLINE, Home, Machine, Site};

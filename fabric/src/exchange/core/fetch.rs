@@ -113,7 +113,7 @@ impl Flight {
 
 /// Returns the timeout of a request: several times the expected time, and longer than a slow start or a busy queue
 /// takes.
-pub(crate) fn patience(expected: Duration) -> Duration {
+pub(crate) fn timeout(expected: Duration) -> Duration {
     Duration::from_secs(2).saturating_add(expected.saturating_mul(4))
 }
 

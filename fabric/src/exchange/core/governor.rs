@@ -35,7 +35,7 @@ const LONGEST_BLOCK: u32 = 32;
 const SAMPLE: Duration = Duration::from_millis(30);
 /// Fewest stripes under way, in all and for each neighbour that counts as a partner.
 /// With fewer the uplink idles until the first are fetched and announced; with two for each of 32 neighbours on slow
-/// links the last ones wait longer than [`MIN_PATIENCE`], and a third of a copy is sent twice (measured).
+/// links the last ones wait longer than [`MIN_TIMEOUT`], and a third of a copy is sent twice (measured).
 const MIN_OFFERS: u32 = 12;
 const MIN_PER_PEER: u32 = 1;
 /// Most stripes under way for each neighbour, on average.
@@ -45,13 +45,13 @@ const MAX_PER_PEER: u32 = 8;
 const MAX_FOR_ONE: u32 = 3 * MAX_PER_PEER;
 /// Shortest time after which an offer that was not taken is made to another neighbour. Governing ends when there has
 /// been nobody to make an offer to for this time.
-const MIN_PATIENCE: Duration = Duration::from_secs(1);
+const MIN_TIMEOUT: Duration = Duration::from_secs(1);
 /// Shortest time after which a cell that only one neighbour holds is stuck. It is stretched on slow links.
 const MIN_HOP: Duration = Duration::from_millis(500);
 /// Number of stuck stripes or ignored offers after which a neighbour gets no more offers.
 const MAX_FAULTS: u32 = 4;
 /// The timeouts of offers and of stuck cells are also at least this multiple of the average delay.
-const PATIENCE: u32 = 6;
+const TIMEOUT: u32 = 6;
 
 /// A neighbour in the crowd: its cells and its rack.
 #[derive(Debug, Clone, Copy)]
@@ -262,7 +262,7 @@ impl Governor {
             let Some(neighbour) = next.map(|(&neighbour, _)| neighbour) else {
                 active.fresh.push_front(cell);
                 let since = *active.blocked.get_or_insert(now);
-                self.done = active.given.is_empty() || now - since >= MIN_PATIENCE;
+                self.done = active.given.is_empty() || now - since >= MIN_TIMEOUT;
                 return offers;
             };
             let cells = active.give(now, neighbour, cell..cell + stripe, |cell| lacks(neighbour, cell));
@@ -277,7 +277,7 @@ impl Governor {
     pub(crate) fn deadline(&self) -> Option<Time> {
         let active = self.active.as_ref()?;
         let oldest = active.given.values().map(|given| given.1 + active.patience()).min();
-        oldest.into_iter().chain(active.blocked.map(|since| since + MIN_PATIENCE)).min()
+        oldest.into_iter().chain(active.blocked.map(|since| since + MIN_TIMEOUT)).min()
     }
 }
 
@@ -322,7 +322,7 @@ impl Active {
     }
 
     fn patience(&self) -> Duration {
-        self.delay.saturating_mul(PATIENCE).max(tempo::stretch(MIN_PATIENCE, self.best_rate))
+        self.delay.saturating_mul(TIMEOUT).max(tempo::stretch(MIN_TIMEOUT, self.best_rate))
     }
 
     fn next_fresh(&mut self) -> Option<u32> {
@@ -339,7 +339,7 @@ impl Active {
 
     /// Finds stuck cells. Machines wait for the `early` ones, so those are offered again at once.
     fn unstick(&mut self, now: Time, early: Option<&Bitfield>, least_wait: Duration) {
-        let wait = self.hop.saturating_mul(PATIENCE).max(least_wait);
+        let wait = self.hop.saturating_mul(TIMEOUT).max(least_wait);
         let stuck: Vec<_> = self.single.extract_if(.., |_, (_, since)| now - *since >= wait).collect();
         // Descending, so that a stripe is offered again in one piece.
         let mut previous = None;

@@ -10,7 +10,7 @@ use std::time::Duration;
 
 use super::blob::Blob;
 use super::choice::Asking;
-use super::fetch::{Flight, RequestId, patience, span};
+use super::fetch::{Flight, RequestId, span, timeout};
 use super::peer::{NeighbourId, Work};
 use super::time::{Time, divide};
 use super::view::View;
@@ -282,7 +282,7 @@ impl Core {
             bytes: size,
             asked: now,
             expected: now + expected.saturating_mul(2).saturating_add(grace),
-            deadline: now + patience(expected),
+            deadline: now + timeout(expected),
         };
         self.expiries.insert((flight.deadline, id));
         self.flights.insert(id, flight);

@@ -14,7 +14,7 @@ use crate::id::BlobId;
 
 /// Time without any chunk before the event is published, and between two events: new neighbours connect and announce
 /// their chunks well within it.
-const PATIENCE: Duration = Duration::from_secs(2);
+const TIMEOUT: Duration = Duration::from_secs(2);
 
 impl Core {
     /// Publishes an event for each stalled fetch that lacks chunks which no neighbour holds.
@@ -23,7 +23,7 @@ impl Core {
             let Some(blob) = self.blobs.get_mut(id) else { continue };
             let holders = &blob.holders;
             let Some(fetch) = &mut blob.fetch else { continue };
-            if now - fetch.progress < PATIENCE || now - fetch.sought < PATIENCE {
+            if now - fetch.progress < TIMEOUT || now - fetch.sought < TIMEOUT {
                 continue;
             }
             if self.flights.values().any(|flight| flight.blob == *id) {
@@ -53,7 +53,7 @@ impl Core {
         let due = |id: &BlobId| {
             let blob = self.blobs.get(id).filter(|blob| blob.unheld > 0)?;
             let fetch = blob.fetch.as_ref()?;
-            Some(fetch.progress.max(fetch.sought) + PATIENCE)
+            Some(fetch.progress.max(fetch.sought) + TIMEOUT)
         };
         self.fetches.values().filter_map(due).filter(|&at| at > self.seen).min()
     }

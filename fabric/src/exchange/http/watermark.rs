@@ -2,7 +2,7 @@
 //!
 //! On a slow link each segment would wake it: twenty times for one cell, on every neighbour's connection. With the rest
 //! of the answer as the mark it wakes once or twice. A sender may pause in the middle of an answer, so after
-//! [`PATIENCE`] the task reads the bytes that have arrived.
+//! [`TIMEOUT`] the task reads the bytes that have arrived.
 
 use std::time::Duration;
 
@@ -14,7 +14,7 @@ use tokio::time::Instant;
 /// nor counts as stalled.
 const HIGHEST: usize = 128 * 1024;
 /// Longest time that received bytes wait for the mark.
-const PATIENCE: Duration = Duration::from_millis(200);
+const TIMEOUT: Duration = Duration::from_millis(200);
 
 mod option {
     #![allow(missing_docs, unreachable_pub, reason = "made by a macro of the library")]
@@ -51,7 +51,7 @@ impl Watermark {
 
     /// Returns when to [lower](Self::lower) the mark if no bytes arrive before.
     pub(super) fn deadline(&self) -> Option<Instant> {
-        (self.mark > 1).then(|| Instant::now() + PATIENCE)
+        (self.mark > 1).then(|| Instant::now() + TIMEOUT)
     }
 
     /// Removes the mark until bytes arrive.

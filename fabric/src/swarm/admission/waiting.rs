@@ -36,7 +36,7 @@ pub struct Waiting {
     pub node: NodeId,
     /// Its name (not verified).
     pub name: String,
-    /// Its hardware address (not verified).
+    /// Its MAC address (not verified).
     pub mac: Option<[u8; 6]>,
     /// Its IP address, and the port of its swarm (the port is not verified).
     pub address: SocketAddr,

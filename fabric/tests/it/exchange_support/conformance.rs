@@ -10,7 +10,7 @@ use fabric::id::{BlobId, Hash};
 use fabric::store::{Store, StoreOptions};
 
 use super::server::Behaviour;
-use super::{PATIENCE, noise};
+use super::{TIMEOUT, noise};
 
 /// A transport under test.
 #[async_trait]
@@ -40,7 +40,7 @@ pub async fn check(transport: &impl Transport) {
         continues_after_a_cancelled_request(transport, &store, blob, &bytes).await;
         reports_the_right_error(transport, &store, blob, &bytes).await;
     };
-    tokio::time::timeout(PATIENCE, suite).await.expect("the suite hangs");
+    tokio::time::timeout(TIMEOUT, suite).await.expect("the suite hangs");
 }
 
 async fn fetches_ranges(transport: &impl Transport, store: &Store, blob: BlobId, bytes: &[u8]) {

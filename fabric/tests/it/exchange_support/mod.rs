@@ -19,7 +19,7 @@ use tempfile::TempDir;
 use tokio::sync::{broadcast, mpsc};
 
 /// Deadline of every wait in these tests.
-pub const PATIENCE: Duration = Duration::from_secs(60);
+pub const TIMEOUT: Duration = Duration::from_secs(60);
 
 /// Returns pseudo-random bytes.
 pub fn noise(seed: u64, len: usize) -> Vec<u8> {
@@ -157,7 +157,7 @@ impl Node {
                 }
             }
         };
-        tokio::time::timeout(PATIENCE, search).await.expect("the event did not come")
+        tokio::time::timeout(TIMEOUT, search).await.expect("the event did not come")
     }
 }
 
@@ -173,7 +173,7 @@ pub async fn connect(nodes: &[&Node]) {
 
 /// Waits for the blob and checks every byte.
 pub async fn arrives(fetch: &Fetch, bytes: &[u8]) {
-    let waited = tokio::time::timeout(PATIENCE, fetch.wait()).await;
+    let waited = tokio::time::timeout(TIMEOUT, fetch.wait()).await;
     let blob = waited.unwrap_or_else(|_| panic!("hung: {:?}", *fetch.progress().borrow())).unwrap();
     assert!(blob.is_complete());
     assert!(std::fs::read(blob.path()).unwrap() == bytes, "the file differs from the blob");

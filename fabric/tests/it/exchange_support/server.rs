@@ -14,7 +14,7 @@ use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt};
 use tokio::net::TcpListener;
 use tokio_util::sync::CancellationToken;
 
-use super::PATIENCE;
+use super::TIMEOUT;
 
 /// How the server answers a request for bytes that it holds.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -68,7 +68,7 @@ impl Behaviour {
     /// Returns the timeout to use: `short` for a peer that does not answer.
     /// Others may be slow because the machine is busy.
     pub fn patience(self, short: Duration) -> Duration {
-        if matches!(self, Self::Silent | Self::Stuck | Self::Trickle) { short } else { PATIENCE }
+        if matches!(self, Self::Silent | Self::Stuck | Self::Trickle) { short } else { TIMEOUT }
     }
 
     /// Returns the timeouts of a source that fetches from the server.

@@ -80,7 +80,7 @@ impl Core {
         self.emit(BootEvent { reason: Some(why.to_owned()), ..event(request, Stage::Unanswered) });
     }
 
-    /// Reports a full pool with its likely causes. No server can tell invented hardware addresses from real ones.
+    /// Reports a full pool with its likely causes. No server can tell invented MAC addresses from real ones.
     fn report_full_pool(&mut self, request: &Request) {
         if self.reported_full.is_some_and(|at| self.now.since(at) < REPORT_FULL_AGAIN) {
             return;
@@ -96,7 +96,7 @@ impl Core {
     }
 
     /// Offers an address and reserves it. A live lease of the same address that lasts longer than the offer stays
-    /// unchanged, because anybody can send a DISCOVER with this hardware address.
+    /// unchanged, because anybody can send a DISCOVER with this MAC address.
     fn offer(&mut self, request: &Request, address: Ipv4Addr) {
         let hold = self.settings.config.times.offer;
         let until = self.now + hold;

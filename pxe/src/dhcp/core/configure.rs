@@ -40,7 +40,7 @@ impl Identified {
 /// A client that has a lease.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct LeasedClient {
-    /// Its hardware address.
+    /// Its MAC address.
     pub key: ClientKey,
     /// The name in its reservation.
     pub name: Option<String>,

@@ -9,7 +9,7 @@ use crate::dhcp::event::{BootEvent, Stage};
 use crate::dhcp::packet::OptionCode;
 
 impl Core {
-    /// Returns the name of the device with this hardware address; `None` for all other clients.
+    /// Returns the name of the device with this MAC address; `None` for all other clients.
     #[must_use]
     pub fn device_name(&self, key: ClientKey) -> Option<&str> {
         self.reservation_of(key).filter(|reservation| reservation.overrides.is_device)?.name.as_deref()

@@ -2,7 +2,7 @@
 //!
 //! A boot file from the site's server competes with a proxy's offer. Broadcast replies show that file, but a server may
 //! send its replies to the client alone. The client's REQUEST still names the server, so the node then asks that server
-//! with an INFORM, which takes no address from its pool (RFC 2131 §3.4). The INFORM has the client's hardware address
+//! with an INFORM, which takes no address from its pool (RFC 2131 §3.4). The INFORM has the client's MAC address
 //! and classes, because the file may depend on them, and this node's address, to which the answer goes.
 
 use std::collections::{HashMap, VecDeque};

@@ -16,7 +16,7 @@ use crate::dhcp::probe;
 use crate::dhcp::table::Merge;
 use crate::dhcp::time::Time;
 
-/// How often this node outbids one other node that claims its hardware address. An earlier key of this machine has left
+/// How often this node outbids one other node that claims its MAC address. An earlier key of this machine has left
 /// one claim; a clone answers each with another.
 const MAX_OUTBIDS: u32 = 3;
 /// Most such nodes remembered. This node outbids no further one until some have left.
@@ -83,7 +83,7 @@ impl Core {
         }
     }
 
-    /// Whether this node answers a lease of its own hardware address with a new claim. If it leaves the lease to a
+    /// Whether this node answers a lease of its own MAC address with a new claim. If it leaves the lease to a
     /// clone, the list of nodes still keeps its address from being offered.
     fn may_outbid(&mut self, lease: &Lease) -> bool {
         let author = lease.version.author;
@@ -109,7 +109,7 @@ impl Core {
         }
     }
 
-    /// Announces this node's own address with a newer version than any known lease of its hardware address: its machine
+    /// Announces this node's own address with a newer version than any known lease of its MAC address: its machine
     /// got leases while it booted, and anybody can send a DISCOVER with that address.
     pub(super) fn claim_own_address(&mut self) {
         let key = self.settings.config.own;

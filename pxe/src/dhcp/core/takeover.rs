@@ -1,6 +1,6 @@
 //! Gives a client an address that another host had, once that host has stayed silent at ARP probes.
 //!
-//! That frees a reserved address, as when a machine is replaced or boots from its other card: the lease of the earlier
+//! That frees a reserved address, as when a machine is replaced or boots from its other NIC: the lease of the earlier
 //! holder may last for hours. Behind a relay the node cannot ask. There it ends the lease only of a node that has left, or
 //! of the same machine.
 //!
@@ -44,7 +44,7 @@ struct Check {
 pub(super) struct Takeovers {
     /// The checks of the last second.
     checks: BTreeMap<Ipv4Addr, Check>,
-    /// For each reserved address, the card that has last begun to get it, and when.
+    /// For each reserved address, the NIC that has last begun to get it, and when.
     starters: HashMap<Ipv4Addr, (ClientKey, Time)>,
 }
 
@@ -66,7 +66,7 @@ impl Takeovers {
         self.starters.clear();
     }
 
-    /// Whether another card of the client's machine may be about to use an address.
+    /// Whether another NIC of the client's machine may be about to use an address.
     fn is_starting_elsewhere(&self, now: Time, address: Ipv4Addr, client: ClientKey) -> bool {
         self.starters.get(&address).is_some_and(|(key, at)| *key != client && now.since(*at) < SETTLE)
     }
@@ -94,7 +94,7 @@ impl Core {
         let now = self.now;
         let client = request.key();
         let holders = self.other_holders(address, client);
-        // Firmware tries one card after the other, but an operating system may ask on all at once.
+        // Firmware tries one NIC after the other, but an operating system may ask on all at once.
         let is_second =
             !request.client.class.boots() && self.takeovers.is_starting_elsewhere(now, address, client);
         if holders.is_empty() || is_second {

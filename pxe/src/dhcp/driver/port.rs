@@ -145,7 +145,7 @@ mod tests {
 
     use super::*;
 
-    const PATIENCE: Duration = Duration::from_secs(10);
+    const TIMEOUT: Duration = Duration::from_secs(10);
 
     fn shell(script: &str) {
         assert!(Command::new("sh").args(["-ec", script]).status().unwrap().success(), "{script}");
@@ -159,18 +159,18 @@ mod tests {
         }
         unshare(CloneFlags::CLONE_NEWNET).expect("network namespaces need root");
         shell("ip link add card type veth peer name port; ip link set card up");
-        let card = Interface::find("card").unwrap();
-        let watch = PortWatch::open(&card).unwrap();
+        let nic = Interface::find("card").unwrap();
+        let watch = PortWatch::open(&nic).unwrap();
         assert!(!watch.is_up);
 
         shell("seq -f 'link set lo mtu %g' 2000 6000 | ip -batch -; ip link set port up");
         let returned = async {
-            while !has_link(&card).unwrap() {
+            while !has_link(&nic).unwrap() {
                 sleep(Duration::from_millis(10)).await;
             }
         };
-        timeout(PATIENCE, returned).await.unwrap();
-        let news = timeout(PATIENCE, watch.next()).await;
+        timeout(TIMEOUT, returned).await.unwrap();
+        let news = timeout(TIMEOUT, watch.next()).await;
         assert_matches!(news, Ok(News::Link { is_up: true }));
     }
 }

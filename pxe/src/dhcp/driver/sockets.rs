@@ -20,7 +20,7 @@ use crate::dhcp::interface::Interface;
 use crate::dhcp::packet::SERVER_PORT;
 use crate::dhcp::packet_socket::{Frames, PacketSocket, enlarge_buffer};
 use crate::ipv6::Families;
-use crate::other_cards::{CardSockets, OtherCards};
+use crate::other_nics::{NicSockets, OtherNics};
 use crate::ra::ALL_ROUTERS;
 
 /// Port of PXE boot servers (PXE 2.1 §2.2.4).
@@ -104,9 +104,9 @@ pub(in crate::dhcp) struct Endpoints {
     _all_routers: Option<Socket>,
     /// ARP packets, which show the addresses in use.
     pub(super) arp: Option<PacketSocket>,
-    /// The same two ports on other cards. Relays, renewing clients and firmware send to this node's address.
-    pub(super) server_elsewhere: CardSockets,
-    pub(super) boot_elsewhere: CardSockets,
+    /// The same two ports on other NICs. Relays, renewing clients and firmware send to this node's address.
+    pub(super) server_elsewhere: NicSockets,
+    pub(super) boot_elsewhere: NicSockets,
     /// The IPv6 packets of the link.
     pub(super) ipv6: Option<PacketSocket>,
     pub(super) relays: Option<RelayPort>,
@@ -155,19 +155,19 @@ impl Endpoints {
         Ok(())
     }
 
-    /// Also receives what is sent to this node's address on other `cards`.
-    pub(super) fn listen_on(&mut self, cards: OtherCards) -> io::Result<()> {
+    /// Also receives what is sent to this node's address on other `nics`.
+    pub(super) fn listen_on(&mut self, nics: OtherNics) -> io::Result<()> {
         if let Some(server) = &self.server {
-            self.server_elsewhere = CardSockets::beside(&server.socket, cards)?;
+            self.server_elsewhere = NicSockets::beside(&server.socket, nics)?;
         }
         if let Some(boot) = &self.boot {
-            self.boot_elsewhere = CardSockets::beside(&boot.socket, cards)?;
+            self.boot_elsewhere = NicSockets::beside(&boot.socket, nics)?;
         }
         Ok(())
     }
 
-    /// Reads a request to port 4011 or 67 from any card; `WouldBlock` if there is none.
-    /// The other cards come first: a flood of broadcasts does not reach them.
+    /// Reads a request to port 4011 or 67 from any NIC; `WouldBlock` if there is none.
+    /// The other NICs come first: a flood of broadcasts does not reach them.
     pub(super) fn try_receive(&self, boot: bool, buffer: &mut [u8]) -> io::Result<(usize, Arrival)> {
         let endpoint = if boot { &self.boot } else { &self.server };
         let elsewhere = if boot { &self.boot_elsewhere } else { &self.server_elsewhere };

@@ -31,7 +31,7 @@ const ETHERNET: u8 = 1;
 /// What servers know a machine by.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Identity {
-    /// The hardware address of the machine's boot card.
+    /// The MAC address of the machine's boot NIC.
     pub mac: [u8; 6],
     /// The machine's UUID.
     pub machine: Option<MachineId>,

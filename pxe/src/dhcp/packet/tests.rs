@@ -29,8 +29,8 @@ fn packets_that_are_not_dhcp_are_errors() {
     assert_eq!(Packet::parse(&vec![0; MAX_PACKET + 1]), Err(PacketError::Long(MAX_PACKET + 1)));
     let bad = |at, value: u8| Build::new(DISCOVER, MAC).field(at, &[value]).end();
     assert_eq!(Packet::parse(&bad(236, 0)), Err(PacketError::NoCookie));
-    assert_eq!(Packet::parse(&bad(2, 17)), Err(PacketError::HardwareAddress(17)));
-    assert_eq!(Packet::parse(&bad(2, 255)), Err(PacketError::HardwareAddress(255)));
+    assert_eq!(Packet::parse(&bad(2, 17)), Err(PacketError::MacAddress(17)));
+    assert_eq!(Packet::parse(&bad(2, 255)), Err(PacketError::MacAddress(255)));
     assert_eq!(Packet::parse(&good[..HEADER]), Err(PacketError::NoMessageType));
 }
 

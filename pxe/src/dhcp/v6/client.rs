@@ -69,7 +69,7 @@ impl Client {
     /// Makes the client of a machine without an address. It prefers `wanted`. `transaction` must be random.
     #[must_use]
     pub fn new(identity: Identity, fabric: FabricId, transaction: u32, wanted: Option<Ipv6Addr>) -> Self {
-        // A reservation may name the machine by its UUID. The frame shows the hardware address anyway.
+        // A reservation may name the machine by its UUID. The frame shows the MAC address anyway.
         let id = match identity.machine {
             Some(machine) => [&[0, DUID_UUID], &machine.0[..]].concat(),
             None => [&[0, DUID_MAC, 0, 1], &identity.mac[..]].concat(),

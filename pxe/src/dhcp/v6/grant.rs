@@ -1,4 +1,4 @@
-//! What a node tells the client of a machine besides its address: all that a boot script would put on the kernel line.
+//! What a node tells the client of a machine besides its address: all that a boot script would put on the kernel command line.
 //!
 //! It travels as boot parameters (RFC 5970 §3.2), each `KEY=VALUE`. A client skips the keys that it does not know.
 

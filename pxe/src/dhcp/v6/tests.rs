@@ -15,7 +15,7 @@ use crate::damage::{Random, damaged};
 pub(in crate::dhcp) struct Build(pub(in crate::dhcp) Vec<u8>);
 
 impl Build {
-    /// Returns the message of an operating system, which has a DUID with time and hardware address.
+    /// Returns the message of an operating system, which has a DUID with time and MAC address.
     pub(in crate::dhcp) fn plain(kind: MessageType, mac: [u8; 6]) -> Self {
         Self(vec![kind.into(), 7, 8, 9])
             .option(OptionCode::ClientId, &[&[0, 1, 0, 1, 9, 9, 9, 9], &mac[..]].concat())

@@ -142,7 +142,7 @@ fn power_on_each(
             results.push(Err(failure));
             continue;
         }
-        // This machine is still off, so all hardware addresses that have appeared belong to others. Discard them.
+        // This machine is still off, so all MAC addresses that have appeared belong to others. Discard them.
         watch.new_since(began)?;
         let since = Instant::now();
         eprintln!("powering on {name}");

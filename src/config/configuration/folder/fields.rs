@@ -1,4 +1,4 @@
-//! Finds and rewrites the fields of a TOML text that name a file or a network card.
+//! Finds and rewrites the fields of a TOML text that name a file or a NIC.
 
 use std::ops::Range;
 
@@ -17,10 +17,10 @@ pub(super) enum Kind {
     },
     /// A file that exists under this name.
     Found(String),
-    /// The hardware address of a machine.
+    /// The MAC address of a machine.
     Mac,
-    /// A card or another interface.
-    Card,
+    /// A NIC or another interface.
+    Nic,
     /// The name of an interface where it is defined.
     Interface,
 }
@@ -56,7 +56,7 @@ fn collect<'a>(table: &'a DeTable<'_>, path: &mut Vec<&'a str>, fields: &mut Vec
             ["files", path, "source"] if model::health_checks::must_be_executable(path) => Some(Kind::Check),
             ["files", _, "source"] | ["packages", _, "run" | "unpack"] | ["user-data"] => Some(Kind::Content),
             ["mac"] => Some(Kind::Mac),
-            ["network", _, "ports" | "on" | "primary"] => Some(Kind::Card),
+            ["network", _, "ports" | "on" | "primary"] => Some(Kind::Nic),
             ["network", interface] => {
                 fields.push(Field { kind: Kind::Interface, value: (*interface).to_owned(), at: name.span() });
                 None

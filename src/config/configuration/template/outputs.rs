@@ -6,7 +6,7 @@ use serde::{Deserialize, Serialize};
 use crate::configuration::Problem;
 use crate::configuration::template::cluster::{Distribution, Subject};
 use crate::configuration::template::engine::Engine;
-use crate::configuration::template::trial::{ByInputs, FAILURE};
+use crate::configuration::template::test_render::{ByInputs, FAILURE};
 use crate::configuration::template::variables::Input;
 
 /// The result of a template for one machine.

@@ -16,7 +16,7 @@ use serde::{Deserialize, Serialize};
 
 use super::cluster::{Cluster, Distribution, Subject};
 use super::engine::Engine;
-use super::{Limits, outputs, trial};
+use super::{Limits, outputs, test_render};
 
 /// The name under which the program is a worker.
 const NAME: &str = "bootfabric-templates";
@@ -172,7 +172,10 @@ fn serve(mut input: impl Read, mut output: impl Write, is_child: bool) -> io::Re
                 send(&mut output, &if view.reads_others() { Ok(None) } else { answer })?;
             }
             Request::Try { name, subjects, os, is_thorough } => {
-                send(&mut output, &trial::run(&mut engine, &name, subjects, &os, is_thorough, renew_time))?;
+                send(
+                    &mut output,
+                    &test_render::run(&mut engine, &name, subjects, &os, is_thorough, renew_time),
+                )?;
             }
             Request::Outputs { name, subjects, os, budget } => {
                 send(&mut output, &outputs::run(&mut engine, &name, subjects, &os, budget, renew_time))?;

@@ -134,10 +134,10 @@ impl Device {
         self.kind == "infiniband" || has_name && matches!(self.kind.as_str(), "" | BOND_PORT)
     }
 
-    /// Returns its hardware address in the spelling of the configuration, if that names a card.
+    /// Returns its MAC address in the spelling of the configuration, if that names a NIC.
     ///
     /// For InfiniBand, Warewulf also takes the last 6 bytes of an address. They lack a part of the port's GUID.
-    pub(super) fn card(&self) -> Option<String> {
+    pub(super) fn nic(&self) -> Option<String> {
         match self.mac.parse::<Mac>() {
             Ok(mac) => (!self.is_infiniband()).then(|| mac.to_string()),
             Err(_) => Some(self.mac.to_lowercase()).filter(|mac| !mac.is_empty()),

@@ -21,8 +21,8 @@ const OPTIONS: [(&str, &str); 3] = [
     ("dns", "options.domain-name-servers"),
     ("domain", "options.domain-name"),
 ];
-/// Stands for a card that the operator has to name.
-const UNKNOWN_CARD: &str = "pci:ADDRESS";
+/// Stands for a NIC that the operator has to name.
+const UNKNOWN_NIC: &str = "pci:ADDRESS";
 /// The largest MTU of InfiniBand in datagram mode (the kernel's Documentation/infiniband/ipoib.rst).
 const DATAGRAM_MTU: u32 = 4092;
 
@@ -31,8 +31,8 @@ struct Devices<'a> {
     all: &'a [Device],
     /// The one with the machine's address.
     boot: &'a Device,
-    /// The card over which the machine boots: that device, or one below it.
-    card: &'a Device,
+    /// The NIC over which the machine boots: that device, or one below it.
+    nic: &'a Device,
     subnet: Ipv4Net,
 }
 
@@ -45,34 +45,34 @@ fn parent<'a>(all: &'a [Device], device: &Device) -> Option<&'a Device> {
     all.iter().find(|other| other.name == parent)
 }
 
-/// Returns the card below a device: the port that has a bond's hardware address, or else the first with any.
-fn card_below<'a>(all: &'a [Device], device: &'a Device) -> &'a Device {
+/// Returns the NIC below a device: the port that has a bond's MAC address, or else the first with any.
+fn nic_below<'a>(all: &'a [Device], device: &'a Device) -> &'a Device {
     let lower = parent(all, device).unwrap_or(device);
-    let cards = ports(all, lower).chain([lower]).filter(|it| it.card().is_some());
-    cards.min_by_key(|it| (it.kind == "bond", it.card() != lower.card())).unwrap_or(device)
+    let nics = ports(all, lower).chain([lower]).filter(|it| it.nic().is_some());
+    nics.min_by_key(|it| (it.kind == "bond", it.nic() != lower.nic())).unwrap_or(device)
 }
 
 impl Devices<'_> {
-    /// Returns how the configuration names a device; `None` if one of its cards has no hardware address.
+    /// Returns how the configuration names a device; `None` if one of its NICs has no MAC address.
     fn port(&self, device: &Device) -> Option<String> {
         if device.kind == "bond" {
             let mut ports = ports(self.all, device).peekable();
             let is_whole =
                 ports.peek().is_some() && ports.all(|it| it.kind != "bond" && self.port(it).is_some());
             is_whole.then(|| device.name.clone())
-        } else if device.network == self.card.network {
+        } else if device.network == self.nic.network {
             Some("boot".into())
         } else {
-            device.card()
+            device.nic()
         }
     }
 
-    /// Returns the fields that say what a device is, and whether they name all its cards.
+    /// Returns the fields that say what a device is, and whether they name all its NICs.
     fn kind(&self, device: &Device) -> (Vec<String>, bool) {
         let named = |device: &Device| match self.port(device) {
             Some(port) => port,
             None if device.kind == "bond" => device.name.clone(),
-            None => UNKNOWN_CARD.to_owned(),
+            None => UNKNOWN_NIC.to_owned(),
         };
         let (mut fields, lowest) = if device.kind == "bond" {
             let mode = match device.mode.as_str() {
@@ -91,7 +91,7 @@ impl Devices<'_> {
             }
             (fields, device)
         } else if let Some((_, id)) = device.vlan() {
-            // The VLAN's own `hwaddr` is that of its card.
+            // The VLAN's own `hwaddr` is that of its NIC.
             let parent = parent(self.all, device).filter(|it| it.kind == "bond" || self.port(it).is_some());
             let parent = parent.unwrap_or(device);
             // The kernel names a partition by its key in hexadecimal.
@@ -171,11 +171,11 @@ impl Devices<'_> {
             }
             return None;
         }
-        let (kind, has_cards) = self.kind(device);
+        let (kind, has_nics) = self.kind(device);
         let fields = [kind, fields].concat().join(", ");
         let name = if device.name == "default" { "fabric" } else { device.name.as_str() };
         let entry = Entry::new(&field("network", name), format!("{{ {fields} }}"), line);
-        if !has_cards {
+        if !has_nics {
             let why = match (device.kind.as_str(), device.is_infiniband()) {
                 ("bond", _) => "it has no ports, or one without `hwaddr`",
                 (_, true) => "its InfiniBand port has no `hwaddr` of 8 or 20 bytes",
@@ -211,15 +211,15 @@ pub(super) fn convert(
         std::cmp::Reverse((is_inside, !device.is_infiniband(), is_primary, has))
     };
     let Some(boot) = all.iter().min_by_key(rank) else { return Options::default() };
-    let card = card_below(&all, boot);
-    listed.macs.extend(card.card());
+    let nic = nic_below(&all, boot);
+    listed.macs.extend(nic.nic());
     listed.address = boot.address.clone();
-    report(&all, card, &listed.name, remarks);
+    report(&all, nic, &listed.name, remarks);
     if !boot.is_outside(subnet) && boot.prefix.is_some_and(|prefix| prefix != subnet.prefix_len()) {
         let why = format!("the machines get that of the fabric's subnet, {subnet}");
         remarks.note(boot.line, &format!("{DEVICES}.{}.netmask", boot.network), &listed.name, &why);
     }
-    let devices = Devices { all: &all, boot, card, subnet };
+    let devices = Devices { all: &all, boot, nic, subnet };
     for device in &all {
         let Device { network, line, address, ipv6, gateway, mtu, routes, .. } = device;
         let Some(bond) = all.iter().find(|bond| ports(&all, bond).any(|port| port.network == *network))
@@ -247,24 +247,20 @@ pub(super) fn convert(
     [routers, of_all(|device| &device.dns), domains]
 }
 
-/// Reports the values of `all` devices that no entry has. The machine boots over `card`.
-fn report(all: &[Device], card: &Device, owner: &str, remarks: &mut Remarks) {
+/// Reports the values of `all` devices that no entry has. The machine boots over `nic`.
+fn report(all: &[Device], nic: &Device, owner: &str, remarks: &mut Remarks) {
     for device in all {
         let line = device.line;
         let field = |name: &str| format!("{DEVICES}.{}.{name}", device.network);
         if device.has_bad_netmask {
             remarks.error(line, &field("netmask"), owner, "it is not a netmask, like 255.255.252.0");
         }
-        let is_card = device.network == card.network;
-        if is_card && !device.mac.is_empty() && device.card().is_none() {
+        let is_nic = device.network == nic.network;
+        if is_nic && !device.mac.is_empty() && device.nic().is_none() {
             remarks.note(line, &field("hwaddr"), owner, "it is only a part of an InfiniBand address");
         }
         let is_virtual = device.kind == "bond" || device.vlan().is_some();
-        if is_virtual
-            && !is_card
-            && device.card().is_some()
-            && device.card() != card_below(all, device).card()
-        {
+        if is_virtual && !is_nic && device.nic().is_some() && device.nic() != nic_below(all, device).nic() {
             remarks.note(line, &field("hwaddr"), owner, "a bond or VLAN has the address of its NIC");
         }
     }

@@ -89,7 +89,7 @@ fn run(world: &mut Links, up: &mut BTreeSet<String>, step: &Step) {
     }
 }
 
-/// Two cards, perhaps in a bond, with VLANs on it or on the card, and a bridge over one of them.
+/// Two NICs, perhaps in a bond, with VLANs on it or on the NIC, and a bridge over one of them.
 fn network(bond: Option<bool>, vlan: Option<u16>, bridge: bool, mtu: u32, prefix: u8) -> Links {
     let address: IpNet = format!("10.0.0.1/{prefix}").parse().unwrap();
     let own = if bond.is_some() { ETHERNET_MTU } else { mtu };

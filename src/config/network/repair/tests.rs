@@ -18,9 +18,9 @@ fn base() -> Base {
     }
 }
 
-/// Returns the interfaces of these entries, and a kernel that has all of them. Any card exists.
+/// Returns the interfaces of these entries, and a kernel that has all of them. Any NIC exists.
 fn applied(text: &str) -> (Links, Observed) {
-    let (mut links, mistakes) = resolve(&toml::from_str(text).unwrap(), &base(), |card| Ok(card.to_owned()));
+    let (mut links, mistakes) = resolve(&toml::from_str(text).unwrap(), &base(), |nic| Ok(nic.to_owned()));
     assert_eq!(mistakes, []);
     let index_of =
         |name: &String| u32::try_from(links.keys().position(|it| it == name).unwrap()).unwrap() + 1;
@@ -31,7 +31,7 @@ fn applied(text: &str) -> (Links, Observed) {
         observed.interfaces.push(Seen {
             index: index_of(name),
             name: name.clone(),
-            card: (link.kind == Kind::Port).then(|| format!("card of {name}")),
+            nic: (link.kind == Kind::Port).then(|| format!("card of {name}")),
             is_up: true,
             has_link: true,
             is_ready: true,
@@ -54,7 +54,7 @@ fn compare(links: &Links, observed: &Observed) -> NetworkRepair {
     repair(&base(), links, observed, &BTreeSet::new())
 }
 
-/// Some rails, perhaps a bond over the boot card, and perhaps a VLAN in a bridge.
+/// Some rails, perhaps a bond over the boot NIC, and perhaps a VLAN in a bridge.
 fn any_network() -> impl Strategy<Value = String> {
     let rails = prop::collection::vec(any::<[bool; 3]>(), 0..4);
     (rails, any::<[bool; 2]>()).prop_map(|(rails, [has_bond, has_vlan])| {
@@ -131,7 +131,7 @@ fn add_strangers(observed: &mut Observed) {
 fn a_bond_gets_its_hardware_address_before_its_first_port_returns() {
     let (links, mut observed) = applied("bond0 = {ports = ['eth1', 'boot'], bond = 'active-backup'}");
     seen(&mut observed, "eth1").master = None;
-    let restores = Step::SetHardwareAddress("bond0".into(), base().mac);
+    let restores = Step::SetMacAddress("bond0".into(), base().mac);
     assert!(!compare(&links, &observed).steps.contains(&restores));
     seen(&mut observed, "eth0").master = None;
     assert_eq!(compare(&links, &observed).steps.first(), Some(&restores));
@@ -150,8 +150,8 @@ proptest! {
         });
         let texts = |steps: &[Step]| BTreeSet::from_iter(steps.iter().map(|step| format!("{step:?}")));
         let NetworkRepair { mut steps, problems } = compare(&links, &observed);
-        // No observation shows whether a bond has lost its hardware address.
-        steps.retain(|step| !matches!(step, Step::SetHardwareAddress(..)));
+        // No observation shows whether a bond has lost its MAC address.
+        steps.retain(|step| !matches!(step, Step::SetMacAddress(..)));
         prop_assert_eq!((texts(&steps), steps.len(), problems), (texts(&undone), undone.len(), vec![]));
     }
 }
@@ -165,12 +165,12 @@ fn a_card_that_returns_gets_its_name_its_settings_and_what_was_on_it() {
     let NetworkRepair { steps, problems } = compare(&links, &observed);
     assert_eq!((steps.len(), problems.len(), problems[0].0.as_str()), (0, 1, "ib0"));
 
-    let stranger = Seen { name: "ib0".into(), card: Some("another".into()), ..Seen::default() };
+    let stranger = Seen { name: "ib0".into(), nic: Some("another".into()), ..Seen::default() };
     let with_stranger =
         Observed { interfaces: [observed.interfaces.clone(), vec![stranger]].concat(), ..observed.clone() };
     assert_eq!(compare(&links, &with_stranger).steps, []);
 
-    observed.interfaces.push(Seen { name: "ib7".into(), card: links["ib0"].card.clone(), ..Seen::default() });
+    observed.interfaces.push(Seen { name: "ib7".into(), nic: links["ib0"].nic.clone(), ..Seen::default() });
     let expected = [
         Step::Rename { from: "ib7".into(), to: "ib0".into() },
         Step::Up("ib0".into()),

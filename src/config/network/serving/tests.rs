@@ -13,7 +13,7 @@ fn interface(index: u32, name: &str, addresses: &[&str]) -> Seen {
     Seen {
         index,
         name: name.into(),
-        card: Some(format!("NIC {index}")),
+        nic: Some(format!("NIC {index}")),
         is_up: true,
         has_link: true,
         addresses: addresses.iter().copied().map(net).collect(),

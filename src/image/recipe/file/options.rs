@@ -14,7 +14,7 @@ use crate::options::Options;
 impl Checker<'_> {
     pub(super) fn options(&mut self, raw: &RawRecipe) -> Options {
         if let Some(line) = &raw.cmdline
-            && let Err(why) = model::kernel_line::check(line.get_ref())
+            && let Err(why) = model::kernel_cmdline::check(line.get_ref())
         {
             self.problem(line.span(), why);
         }

@@ -22,7 +22,7 @@ use crate::disk::partitions;
 pub(super) const STRIPE: &str = "bootfabric-scratch-";
 /// Smallest disk that is used, in bytes.
 const MIN_SIZE: u64 = 16 << 20;
-/// Prefixes of the kernel's names for SCSI, SATA, SAS and virtual disks. Flash cards and persistent memory have others.
+/// Prefixes of the kernel's names for SCSI, SATA, SAS and virtual disks. Flash NICs and persistent memory have others.
 const ORDINARY: [&str; 3] = ["sd", "vd", "xvd"];
 /// How often a disk must be found claimed, and the pause in between. Another survey claims it for an instant too.
 const CLAIM_TRIES: usize = 3;

@@ -35,7 +35,7 @@ fn shell(script: &str) -> String {
     String::from_utf8(Command::new("sh").args(["-c", script]).output().unwrap().stdout).unwrap()
 }
 
-/// Gives this thread a new network with a boot card, a bridge, and a rail for each of these fields. Configures it.
+/// Gives this thread a new network with a boot NIC, a bridge, and a rail for each of these fields. Configures it.
 fn configure(rails: &[String]) -> State {
     nix::sched::unshare(nix::sched::CloneFlags::CLONE_NEWNET).unwrap();
     let mut text = "br0 = {ports = 'eth9', bridge = true, address = '10.99.0.0/22'}\n".to_owned();
@@ -59,10 +59,10 @@ fn configure(rails: &[String]) -> State {
         mtu: None,
     };
     let wanted = toml::from_str(&text).unwrap();
-    let (mut next, mistakes) = resolve(&wanted, &base, |card| Ok(card.to_owned()));
+    let (mut next, mistakes) = resolve(&wanted, &base, |nic| Ok(nic.to_owned()));
     let observed = observe().unwrap();
     observed.identify(&mut next);
-    assert_eq!([mistakes, config::network::cards::name_by_entries(&mut next, &wanted, &observed)], [[], []]);
+    assert_eq!([mistakes, config::network::nics::name_by_entries(&mut next, &wanted, &observed)], [[], []]);
     let mut state = State { links: Default::default(), ..State::new(base) };
     state.change(next).unwrap();
     state

@@ -24,12 +24,12 @@ pub enum Query {
     },
     /// The [explanation](fleet::explain::Explanation) of one machine.
     Machine {
-        /// The machine's name, hardware address or IP address.
+        /// The machine's name, MAC address or IP address.
         name: String,
     },
     /// The hardware of one machine, which the node asks that machine for.
     Hardware {
-        /// The machine's hardware address.
+        /// The machine's MAC address.
         mac: Mac,
     },
     /// All [machines](operator::machines::Machine), as the plans of commands read them.

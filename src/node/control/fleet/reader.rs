@@ -214,7 +214,7 @@ impl FleetReader {
             machine
         };
         let mut machines: Vec<_> = self.status.listed(states, symptoms).into_iter().map(machine).collect();
-        keep_one_card(&mut machines);
+        keep_one_nic(&mut machines);
         if let Some(configuration) = configuration {
             add_configuration(&mut machines, configuration);
             for machine in machines.iter_mut().filter(|machine| !machine.online) {
@@ -368,8 +368,8 @@ fn hide_sole_arch(machines: &mut [MachineStatus], heads: &Heads) {
     }
 }
 
-/// Lists a machine with several network cards once: keeps the cards that are online, else the one seen last.
-fn keep_one_card(machines: &mut Vec<MachineStatus>) {
+/// Lists a machine with several NICs once: keeps the NICs that are online, else the one seen last.
+fn keep_one_nic(machines: &mut Vec<MachineStatus>) {
     machines.sort_by_key(|machine| (!machine.online, machine.age.unwrap_or(u64::MAX)));
     let mut names = HashSet::new();
     machines.retain(|machine| {
@@ -379,7 +379,7 @@ fn keep_one_card(machines: &mut Vec<MachineStatus>) {
     machines.sort_by(|a, b| a.id.cmp(&b.id));
 }
 
-/// Adds what the configuration says, and the machines that it lists without a hardware address.
+/// Adds what the configuration says, and the machines that it lists without a MAC address.
 fn add_configuration(machines: &mut Vec<MachineStatus>, configuration: &Configuration) {
     let listed: BTreeSet<&str> = configuration.names().collect();
     let seen: BTreeSet<&str> = machines.iter().filter_map(|machine| machine.name.as_deref()).collect();
@@ -463,7 +463,7 @@ fn add_boots(machines: &mut [MachineStatus], choice: Choice<'_>, orders: &Orders
 
 /// Marks the machines that ask to be admitted.
 ///
-/// Such a machine can claim any hardware address. If it claims that of an online member, or an unknown one, it gets a
+/// Such a machine can claim any MAC address. If it claims that of an online member, or an unknown one, it gets a
 /// row of its own under its node id.
 fn add_waiting(machines: &mut Vec<MachineStatus>, waiting: Vec<(Option<Refusal>, Waiting)>) {
     for (refusal, Waiting { node, name, mac, address }) in waiting {
@@ -496,7 +496,7 @@ mod tests {
 
     use super::*;
 
-    fn card(last: u8, name: &str, online: bool, age: Option<u64>) -> MachineStatus {
+    fn nic(last: u8, name: &str, online: bool, age: Option<u64>) -> MachineStatus {
         let id = Mac([2, 0, 0, 0, 0, last]).to_string();
         MachineStatus {
             id,
@@ -510,14 +510,14 @@ mod tests {
     #[test]
     fn a_machine_with_several_cards_is_listed_once() {
         let mut machines = vec![
-            card(1, "a", false, Some(5)),
-            card(2, "a", true, Some(900)),
-            card(3, "b", false, None),
-            card(4, "b", false, Some(900)),
-            card(5, "", false, Some(1)),
-            card(6, "", false, Some(1)),
+            nic(1, "a", false, Some(5)),
+            nic(2, "a", true, Some(900)),
+            nic(3, "b", false, None),
+            nic(4, "b", false, Some(900)),
+            nic(5, "", false, Some(1)),
+            nic(6, "", false, Some(1)),
         ];
-        keep_one_card(&mut machines);
+        keep_one_nic(&mut machines);
         assert_eq!(machines.iter().map(|it| &it.id[16..]).collect::<Vec<_>>(), ["2", "4", "5", "6"]);
     }
 
@@ -529,7 +529,7 @@ mod tests {
             mac: Some([2, 0, 0, 0, 0, last]),
             address: ([10, 77, 0, last], 7744).into(),
         };
-        let mut machines = vec![card(1, "member", true, Some(5)), card(2, "new", false, Some(5))];
+        let mut machines = vec![nic(1, "member", true, Some(5)), nic(2, "new", false, Some(5))];
         let waiting = [waiting(1, "member"), waiting(2, "new"), waiting(3, "$(reboot)")];
         add_waiting(&mut machines, waiting.map(|machine| (None, machine)).to_vec());
         let shown: Vec<_> = machines

@@ -229,7 +229,7 @@ impl StatusReader {
             node: options.node.0,
             name: options.name.clone(),
             interface: self.link.get().name,
-            mac: options.hardware_address().to_owned(),
+            mac: options.mac_address().to_owned(),
             address: Some(address),
             version: env!("CARGO_PKG_VERSION").into(),
             serves_boot: self.serves_boot(),

@@ -44,7 +44,7 @@ pub(super) fn correct(
             true
         } else if let Some(name) = named.get(mac) {
             (*name).clone_into(&mut state.name);
-            // Cards with one address take turns, so the latest one stands for the machine.
+            // NICs with one address take turns, so the latest one stands for the machine.
             let address = |mac: &Mac| configuration.reserved(ClientKey::ethernet(mac.0));
             let other = latest.get(name).map(|(.., latest)| latest).filter(|latest| *latest != mac);
             other.and_then(address).is_none_or(|shared| address(mac) != Some(shared))

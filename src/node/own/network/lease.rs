@@ -7,7 +7,7 @@ use config::network::links::{Links, Route};
 use config::network::serving::NewAddress;
 use ipnet::Ipv4Net;
 use machine::network::State;
-use model::kernel_line::{sealed, sets};
+use model::kernel_cmdline::{sealed, sets};
 use pxe::dhcp::host::Terms;
 use pxe::dhcp::interface::Interface;
 
@@ -24,7 +24,7 @@ impl Network {
         if let Err(error) = self.apply_lease().await {
             tracing::warn!("cannot apply the DHCP lease: {error:#}");
         }
-        // In a step of its own, because a card may refuse it.
+        // In a step of its own, because a NIC may refuse it.
         if let Err(error) = self.apply_mtu().await {
             tracing::warn!(
                 "cannot apply the MTU of the DHCP lease: {error:#}. Set `mtu` in `network` to ignore it"

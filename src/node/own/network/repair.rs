@@ -11,7 +11,7 @@ use pxe::link_changes::{LinkChanges, rest_for};
 use tokio::time::{Instant, sleep_until};
 
 use super::{Network, RELOAD_TIMEOUT, notify_managers};
-use crate::subjects::{Cards, Phase};
+use crate::subjects::{Nics, Phase};
 use crate::supervisor::spawn_change;
 
 /// The wait after a notification. A driver and udev send several in a row.
@@ -62,7 +62,7 @@ impl Repairs {
 }
 
 impl Network {
-    /// Whether the node keeps the network as it is configured. In the first stage, PID 1 owns the boot card.
+    /// Whether the node keeps the network as it is configured. In the first stage, PID 1 owns the boot NIC.
     pub(super) fn keeps_network(&self) -> bool {
         self.options.role.configures_system() && self.phase.get() != Phase::FirstStage
     }
@@ -75,7 +75,7 @@ impl Network {
             && let Err(error) = self.try_to_repair().await
         {
             self.repairs.due = Some(Instant::now() + RETRY);
-            self.cards.update(|cards| cards.problems = vec![format!("network: {error:#}")]);
+            self.nics.update(|nics| nics.problems = vec![format!("network: {error:#}")]);
         }
         self.check_serving().await;
     }
@@ -115,15 +115,15 @@ impl Network {
             }
         }
         self.repairs.due = repaired.is_pending.then(|| Instant::now() + RETRY);
-        self.cards.set(Cards { present: repaired.cards, problems: repaired.problems });
+        self.nics.set(Nics { present: repaired.nics, problems: repaired.problems });
         Ok(())
     }
 }
 
-/// Applies the kernel parameters for the cards that have got the names of their entries between `old` and `new`.
+/// Applies the kernel parameters for the NICs that have got the names of their entries between `old` and `new`.
 pub(super) async fn apply_parameters_of_renamed(old: &Links, new: &Links) {
     for (name, link) in new {
-        if link.card.is_some() && link.entry.as_ref() == Some(name) && !old.contains_key(name) {
+        if link.nic.is_some() && link.entry.as_ref() == Some(name) && !old.contains_key(name) {
             apply_parameters(name).await;
         }
     }
@@ -139,7 +139,7 @@ async fn apply_parameters(name: &str) {
     let _ = execute(&words, RELOAD_TIMEOUT).await;
 }
 
-/// Waits until udev has named the new cards. Once the node has taken a card, it keeps that name.
+/// Waits until udev has named the new NICs. Once the node has taken a NIC, it keeps that name.
 pub(super) async fn wait_for_udev() {
     // An image without udev lacks the program. At boot, other devices may keep udev busy for longer.
     let _ = execute(&["udevadm", "settle", "--timeout=5"], 2 * RETRY).await;

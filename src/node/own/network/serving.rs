@@ -214,7 +214,7 @@ impl Network {
             return Ok(Some(NetworkFault { interface: self.link.get().name, problem: Problem::Gone }));
         };
         if seen.name == needs.interface {
-            self.serving.nic.clone_from(&seen.card);
+            self.serving.nic.clone_from(&seen.nic);
         }
         self.follow(Link { name: seen.name.clone(), index: Some(LinkIndex(seen.index)) })?;
         if matches!(problem, Some(Problem::NoAddress(_))) {

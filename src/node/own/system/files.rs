@@ -11,7 +11,7 @@ use fabric::trust::Settings;
 use machine::system::drift::{Expected, FileWatch};
 use machine::system::{self, Applied, Root, apply_with, read_distribution};
 use model::drift::Difference;
-use model::kernel_line::{self, sealed};
+use model::kernel_cmdline::{self, sealed};
 use tokio::task::JoinSet;
 
 use super::{LeasedServers, OwnSystem, last_write, leased_servers, modules};
@@ -123,7 +123,7 @@ impl OwnSystem {
             problems.extend(system.decrypt(&key));
             problems.extend(unknown_os);
             match sealed::booted(&node.state) {
-                Ok(line) => system.init = kernel_line::init_of(&line),
+                Ok(line) => system.init = kernel_cmdline::init_of(&line),
                 Err(error) => {
                     problems.push(format!("{error:#}, so `init=` is not known: check that /proc is mounted"));
                 }

@@ -9,7 +9,7 @@ use std::path::Path;
 use config::configuration::system::System;
 use linux::module_index::ModuleName;
 use linux::module_index::rules::{self, Rules, parameters};
-use model::kernel_line::module_parameters;
+use model::kernel_cmdline::module_parameters;
 use model::paths::replace_file;
 use serde::{Deserialize, Serialize};
 
@@ -29,7 +29,7 @@ pub(super) struct Loaded(BTreeMap<String, Module>);
 struct Module {
     /// The parameters that it got from the image and the configuration.
     given: String,
-    /// Those that the operator put on the kernel line, which take precedence.
+    /// Those that the operator put on the kernel command line, which take precedence.
     of_line: String,
     /// Whether it was loaded before the configuration was known.
     is_early: bool,
@@ -50,7 +50,7 @@ impl OwnSystem {
     /// Checks the parameters of the modules of this machine's `system`.
     pub(super) fn judge_modules(&self, settings: &ActiveSettings, system: Option<&System>) -> ParameterNeeds {
         let Some(system) = system else { return ParameterNeeds::default() };
-        // A disk's boot loader has its own kernel line.
+        // A disk's boot loader has its own kernel command line.
         let is_on_line = |module: &str| {
             self.options.role.stores_in_memory()
                 && settings.configuration.module_args(settings.own_name.as_deref()).contains_key(module)
@@ -98,7 +98,7 @@ impl Loaded {
     }
 
     /// Compares with the `configured` parameters. `is_on_line` tells whether the next boot has those of a module on its
-    /// kernel line.
+    /// kernel command line.
     fn judge(
         &self,
         configured: &BTreeMap<String, String>,

@@ -179,7 +179,7 @@ impl Clock {
     }
 }
 
-/// The time that the switch port gets after a change. Many cards reset their link then, and the switch begins again.
+/// The time that the switch port gets after a change. Many NICs reset their link then, and the switch begins again.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 struct PortTime {
     is_down: bool,

@@ -22,7 +22,7 @@ use crate::supervisor::{OnFailure, Stops, Task};
 
 /// Most events of the node itself.
 const MAX_EVENTS: usize = 100;
-/// Most hardware addresses and IP addresses whose steps are kept. The one that has been silent longest makes room.
+/// Most MAC addresses and IP addresses whose steps are kept. The one that has been silent longest makes room.
 const MAX_CLIENTS: usize = 256;
 /// Most steps of each. One boot has about eight of DHCP, and as many files.
 const MAX_STEPS: usize = 24;
@@ -40,7 +40,7 @@ pub struct Entry {
     pub text: String,
 }
 
-/// DHCP knows a client by its hardware address, and the file services by the number in its IP address.
+/// DHCP knows a client by its MAC address, and the file services by the number in its IP address.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
 enum Client {
     Mac(Mac),

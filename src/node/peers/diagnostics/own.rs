@@ -12,7 +12,7 @@ use std::sync::Arc;
 use linux::kernel_log;
 use linux::mac::Mac;
 use model::event::millis;
-use model::kernel_line::sealed;
+use model::kernel_cmdline::sealed;
 use model::secrets::Redactor;
 use model::text::Printable;
 use pxe::dhcp::ClientKey;
@@ -49,8 +49,9 @@ pub struct Diagnostics {
     pub program: String,
     /// The version of the kernel.
     pub kernel: String,
-    /// The kernel line; empty unless the fabric has booted this computer.
-    pub kernel_line: String,
+    /// The kernel command line; empty unless the fabric has booted this computer.
+    #[serde(rename = "kernel_line")]
+    pub kernel_cmdline: String,
     /// The messages of the kernel and the first stage, until the root's init started.
     pub boot_log: String,
     /// The log of the first stage's agent.
@@ -76,8 +77,8 @@ impl Diagnostics {
         let line = take("the kernel command line", sealed::booted(state).map_err(io::Error::other));
         if line.contains("bootfabric.") {
             let mut redactor = Redactor::default();
-            redactor.add_kernel_line(&line);
-            read.kernel_line = redactor.apply(line.trim());
+            redactor.add_kernel_cmdline(&line);
+            read.kernel_cmdline = redactor.apply(line.trim());
             read.boot_log = redactor.apply(&take("the log of the first stage", boot_log()));
             read.agent_log = redactor.apply(&take("the log of its agent", agent_log(state)));
         }
@@ -150,7 +151,7 @@ impl Own {
         let read = move || {
             let _reading = reading;
             let mut redactor = Redactor::default();
-            redactor.add_kernel_line(&sealed::booted(&state).unwrap_or_default());
+            redactor.add_kernel_cmdline(&sealed::booted(&state).unwrap_or_default());
             let events = redactor.apply(last_lines(&journal.events(), LOG_BYTES));
             Diagnostics { events, ..Diagnostics::read(&state) }
         };

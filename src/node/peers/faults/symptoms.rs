@@ -36,7 +36,7 @@ pub(crate) fn by_machine(nodes: &[MemberInfo], reports: &Reports, obstacles: &Ob
             add(mac, Some(symptom));
         }
         add(mac, report.files.and_then(|own| files.symptom(own)));
-        // A machine names its own hardware address, so it could name that of a member.
+        // A machine names its own MAC address, so it could name that of a member.
         for revoked in report.revoked.iter().filter(|mac| !online.contains(mac)) {
             add(Some(*revoked), Some(Symptom::revoked()));
         }
@@ -105,7 +105,7 @@ mod tests {
         MemberInfo { node: NodeId(Hash::of(&[number])), mac: Some([number; 6]), boots: true, ..info }
     }
 
-    /// Returns the kinds of each machine. Each report has the numbers of its key and of its hardware address.
+    /// Returns the kinds of each machine. Each report has the numbers of its key and of its MAC address.
     fn kinds(live: &[u8], written: &[(u8, u8, &Report)]) -> Vec<(u8, &'static str)> {
         let mut reports = Reports::default();
         for &(key, mac, report) in written {

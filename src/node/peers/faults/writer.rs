@@ -97,7 +97,7 @@ impl FaultWriter {
         self.services.get().dhcp?.handle.other_fabrics().await.ok()?.into_iter().min()
     }
 
-    /// Returns the hardware address of a device that answers ARP for every address.
+    /// Returns the MAC address of a device that answers ARP for every address.
     async fn proxy_arp(&self) -> Option<[u8; 6]> {
         self.services.get().dhcp?.handle.proxy_arp().await.ok()??.mac()
     }

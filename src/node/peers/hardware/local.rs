@@ -16,7 +16,7 @@ use crate::supervisor::{OnFailure, Stops, Task};
 const REUSE: Duration = Duration::from_secs(60);
 /// The same for the network ports, which an operator may be cabling.
 const REUSE_PORTS: Duration = Duration::from_secs(1);
-/// When to look again for cards, whose drivers the booted system may have loaded meanwhile.
+/// When to look again for NICs, whose drivers the booted system may have loaded meanwhile.
 const FIRST_INTERVAL: Duration = Duration::from_secs(60);
 /// How often the queues are emptied. Switches send a frame every 30 s, and a queue holds at least 40.
 const INTERVAL: Duration = Duration::from_secs(600);

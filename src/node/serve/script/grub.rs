@@ -10,7 +10,7 @@ use super::{Script, printable};
 
 /// The pauses in seconds after each round over all peers. Then the machine reboots, and so asks for another script.
 const PAUSES: &str = "1 2 4 8 16 30";
-/// Stands for the hardware address while the kernel line is quoted.
+/// Stands for the MAC address while the kernel command line is quoted.
 const MAC: &str = "MAC-OF-THE-CARD";
 
 impl Script<'_> {
@@ -18,7 +18,7 @@ impl Script<'_> {
     pub(crate) fn render_for_grub(&self) -> String {
         let peers: Vec<String> =
             self.peers.iter().take(MAX_SCRIPT_PEERS).map(|it| it.ip().to_string()).collect();
-        let line = quoted_line(&self.retaining(self.kernel_line(MAC, "")));
+        let line = quoted_line(&self.retaining(self.kernel_cmdline(MAC, "")));
         let line = line.replace(&format!("bootfabric.mac={MAC}"), "bootfabric.mac=$net_default_mac");
         format!(
             "echo {title}

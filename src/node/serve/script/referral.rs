@@ -28,7 +28,7 @@ pub(crate) fn wait_script(reason: &str, seconds: u32, base: &str, others: &[Sock
     )
 }
 
-/// Renders a script for an unknown client: it requests a script again, with its hardware address, UUID and
+/// Renders a script for an unknown client: it requests a script again, with its MAC address, UUID and
 /// architecture. It asks `base`, else the `others`.
 pub(crate) fn identify_script(base: &str, others: &[SocketAddr]) -> String {
     let others = ask_others(others, &format!("?{IDENTITY}"));

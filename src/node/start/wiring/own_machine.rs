@@ -158,7 +158,7 @@ impl Wiring {
             lease: self.read.lease.clone(),
             link: write.link,
             new_address: write.new_address,
-            cards: write.cards,
+            nics: write.nics,
             repairs: Repairs::default(),
             serving: Serving::new(
                 self.read.link.get().name,
@@ -281,7 +281,7 @@ impl Wiring {
             catalog: self.catalog(),
             firmware_problems: read.firmware_problems.clone(),
             disk_problem: read.disk_problem.clone(),
-            cards: read.cards.clone(),
+            nics: read.nics.clone(),
             services: read.services.clone(),
             lease: read.lease.clone(),
             configured,

@@ -18,7 +18,7 @@ use crate::plan::participants::{Absence, Participants};
 use crate::plan::rollouts::{NEEDS_NODE, Note};
 use crate::plan::rules::{self, GroupRules, Typed};
 use crate::plan::{
-    Decided, Harm, Mandate, Outcome, Plan, Planner, Question, Refused, owners, require_contact, restart,
+    CommitAction, Decided, Harm, Outcome, Plan, Planner, Question, Refused, owners, require_contact, restart,
     waves,
 };
 use crate::publish::Fabric;
@@ -92,8 +92,11 @@ pub(in crate::plan) fn start(planner: &mut Planner<'_>, request: &StartRollout) 
     if !request.accepts_new_ids {
         owners::refuse(planner, &plan)?;
     }
-    let plan =
-        if request.is_dry_run { plan.under(Mandate::Nothing) } else { plan.asking([Question::StartRollout]) };
+    let plan = if request.is_dry_run {
+        plan.under(CommitAction::Nothing)
+    } else {
+        plan.asking([Question::StartRollout])
+    };
     let started = Started {
         group: group.clone(),
         left_out: participants.left_out(&rollout),

@@ -19,7 +19,7 @@ use crate::view::Addressing;
 pub enum Note {
     #[display(
         "The fabric's own subnet changes from {old} to {new}. Restart `bootfabric up` afterwards, and see \
-         \"Change the subnet\" in docs/04-networking/02-addresses.md."
+         \"Change the subnet\" in docs/04-networking/04-racks.md."
     )]
     SubnetMoves { old: Subnet, new: Subnet },
     #[display("Warning: nodes outside of {_0} give and get no more leases until they restart.")]

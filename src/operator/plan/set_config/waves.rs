@@ -69,12 +69,12 @@ pub struct InWaves {
     /// Their rules; empty for a way back, which keeps those of the waves.
     pub rules: Vec<GroupRules>,
     /// What the command does once they are signed.
-    pub sequel: Sequel,
+    pub sequel: AfterSigning,
 }
 
 /// What a command does once it has signed waves.
 #[derive(Debug)]
-pub enum Sequel {
+pub enum AfterSigning {
     /// Nothing: all machines change at once.
     Done,
     /// It ends, and the waves continue.
@@ -83,7 +83,7 @@ pub enum Sequel {
     Follow(Vec<Harm>),
 }
 
-impl Sequel {
+impl AfterSigning {
     fn of(wanted: &request::Waves, options: &Options) -> Self {
         if wanted.no_wait { Self::Leave } else { Self::Follow(options.allowed.clone()) }
     }
@@ -130,7 +130,7 @@ pub(super) fn start(
         waves::start(planner, signed, waves::Request { machines: &chosen, rollout, wave, typed })?;
     note_lost_commands(planner, &rollout);
     note_reboots(planner, &chosen, [&now.configuration, &next.configuration]);
-    Ok(Some((plan, InWaves { rollout, machines, rules, sequel: Sequel::of(wanted, options) })))
+    Ok(Some((plan, InWaves { rollout, machines, rules, sequel: AfterSigning::of(wanted, options) })))
 }
 
 /// Returns the running machines for which something changes. That includes those that are ahead of the active settings.
@@ -304,9 +304,9 @@ pub(super) fn take_back(
             let own = planner.author.policy().map_or(&wanted.turn.commands, |policy| &policy.commands);
             let health = own.clone().signed(Proof::Applied, 0).health;
             back.change_health(|_| health.clone());
-            (back, Sequel::of(wanted, options))
+            (back, AfterSigning::of(wanted, options))
         }
-        None => (waves::withdrawal(view, known)?, Sequel::Done),
+        None => (waves::withdrawal(view, known)?, AfterSigning::Done),
     };
     let plan = sign(planner, &Scope::Waves, &rollout, &options.allowed)?;
     let from = rollout.from.clone();

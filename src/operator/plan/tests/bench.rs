@@ -32,14 +32,14 @@ use crate::plan::{Harm, Plan, Question, Refused, plan};
 use crate::publish::{Fabric, Moment, Published, Retention, Signer, publish};
 use crate::request::{Checks, Pace, Reboot, Request, SetConfig, Source, StartRollout, Turn};
 use crate::versions;
-use crate::view::{Addressing, LocalNode, Lookups, Node, Observed, Reviewed, RootPair, Sight, View};
+use crate::view::{Addressing, ClusterView, LocalNode, Lookups, Node, Observed, Reviewed, RootPair, View};
 
 /// A fabric with os@1 to os@3, of which the first is released. m1 to m4 run it, and the last two are the group `gpu`.
 pub(super) struct Bench {
     pub(super) store: Store,
     pub(super) operator: Operator,
     pub(super) machines: Vec<Machine>,
-    pub(super) sight: Sight,
+    pub(super) sight: ClusterView,
     /// Whether the node of the operator's computer has restarted.
     pub(super) has_restarted: bool,
     /// The peers of that node.
@@ -76,7 +76,7 @@ impl Bench {
             store,
             operator,
             machines: Vec::new(),
-            sight: Sight::Current,
+            sight: ClusterView::Current,
             has_restarted: false,
             peers: Vec::new(),
             waiting: Vec::new(),
@@ -172,7 +172,7 @@ impl Bench {
     /// Returns the node of the operator's computer, if that runs.
     pub(super) fn node(&self) -> Option<LocalNode> {
         let own = Node { edition: Version::own().edition, boots_machines: true, ..Node::default() };
-        matches!(self.sight, Sight::Current | Sight::CutOff).then(|| LocalNode {
+        matches!(self.sight, ClusterView::Current | ClusterView::CutOff).then(|| LocalNode {
             id: node_id("laptop"),
             mac: None,
             own,

@@ -5,7 +5,7 @@ use config::known::is_accepted;
 use fabric::trust::{Arch, Release};
 use linux::mac::Mac;
 use model::foreign;
-use model::kernel_line::value::default_name;
+use model::kernel_cmdline::value::default_name;
 use rollout::ALL;
 
 use super::bench::{BY_LIST, Bench, EVERY, listing, node_id, set_config};

@@ -7,8 +7,8 @@ use fabric::trust::Arch;
 use model::builds::{self, is_same_system};
 use model::version::{HANDS_OVER, PREVIOUS_EDITION};
 
+use super::canary::Trial;
 use super::switch::Switch;
-use super::trial::Trial;
 use super::{Note, Upgrading};
 use crate::machines::{Machine, Stage};
 use crate::plan::Names;
@@ -203,7 +203,7 @@ pub(super) fn with_roots_at_stake(
     }
     let mut names = Vec::from_iter(Names::of(machines).any().map(|names| names.to_string()));
     // Only a running node knows the unlisted machines.
-    if view.sight == crate::view::Sight::NoNode
+    if view.sight == crate::view::ClusterView::NoNode
         && let Some(switch) = boots(None).iter().find_map(|id| at_stake.get(id))
     {
         names.push("unlisted machines".to_owned());

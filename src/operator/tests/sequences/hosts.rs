@@ -5,7 +5,7 @@ use std::net::Ipv4Addr;
 
 use bootfabric_operator::machines::{Machine, Stage, System};
 use bootfabric_operator::marks::{self, Kind};
-use bootfabric_operator::view::{Addressing, LocalNode, Node, Observed, Sight};
+use bootfabric_operator::view::{Addressing, ClusterView, LocalNode, Node, Observed};
 use fabric::id::{Hash, NodeId, ObjectId};
 use model::builds;
 use model::foreign::{LOCAL_DISK, once};
@@ -93,9 +93,9 @@ impl Host {
         })
     }
 
-    pub fn mark(&self, table: &Table, sight: Sight) -> Option<Kind> {
+    pub fn mark(&self, table: &Table, sight: ClusterView) -> Option<Kind> {
         // Only a node knows that a boot has ended a mark.
-        let booted_at = if sight == Sight::NoNode { 0 } else { self.booted_at };
+        let booted_at = if sight == ClusterView::NoNode { 0 } else { self.booted_at };
         marks::of(table.heads(), table.files.name_of(self.name), booted_at).map(|mark| mark.kind)
     }
 
@@ -103,9 +103,9 @@ impl Host {
         table.heads().object(&once::head(table.files.name_of(self.name))).is_some()
     }
 
-    pub fn standing(&self, table: &Table, sight: Sight) -> Standing {
-        let is_online = sight == Sight::Current && self.is_online(table);
-        let is_unknown = sight != Sight::Current || self.is_forgotten;
+    pub fn standing(&self, table: &Table, sight: ClusterView) -> Standing {
+        let is_online = sight == ClusterView::Current && self.is_online(table);
+        let is_unknown = sight != ClusterView::Current || self.is_forgotten;
         // A node finds the mark of a machine by its name in the configuration.
         match self.mark(table, sight).filter(|_| table.files.lists(self.name)) {
             Some(Kind::Repair | Kind::Off) => Standing::Marked,
@@ -160,9 +160,9 @@ impl Host {
     }
 
     /// Returns the machine as a node with `table` describes it.
-    fn observe(&self, table: &Table, sight: Sight) -> Machine {
+    fn observe(&self, table: &Table, sight: ClusterView) -> Machine {
         let is_listed = table.files.lists(self.name);
-        let is_online = sight == Sight::Current && self.is_online(table);
+        let is_online = sight == ClusterView::Current && self.is_online(table);
         let stage = match self.power {
             _ if self.is_forgotten => Stage::Unseen,
             Power::Booting if is_online => Stage::Booting,
@@ -221,37 +221,37 @@ fn follows(table: &Table, group: &str, host: &Host) -> bool {
 }
 
 /// Returns what a computer with `table` knows of the machines.
-pub fn machines(hosts: &[Host], table: &Table, sight: Sight) -> Vec<Machine> {
+pub fn machines(hosts: &[Host], table: &Table, sight: ClusterView) -> Vec<Machine> {
     let is_known = |host: &&Host| {
-        let is_online = sight == Sight::Current && host.is_online(table);
+        let is_online = sight == ClusterView::Current && host.is_online(table);
         let is_replaced = !is_online && table.files.successor_of(host.name).is_some();
         host.system.is_some() && !is_replaced || host.is_forgotten && table.files.lists(host.name)
     };
-    let seen = hosts.iter().filter(|_| sight != Sight::NoNode).filter(is_known);
+    let seen = hosts.iter().filter(|_| sight != ClusterView::NoNode).filter(is_known);
     seen.map(|host| host.observe(table, sight)).collect()
 }
 
 /// Returns what a computer with `table` knows of the network. The site stops its server while the files take over.
-pub fn network(hosts: &[Host], table: &Table, sight: Sight, has_site_server: bool) -> Network {
+pub fn network(hosts: &[Host], table: &Table, sight: ClusterView, has_site_server: bool) -> Network {
     let names = |is_meant: &dyn Fn(&Host) -> bool| {
         hosts.iter().filter(|host| is_meant(host)).map(|host| host.name).collect()
     };
     Network {
-        has_server: has_site_server && sight != Sight::NoNode && table.files.dhcp != Some(Dhcp::Fabric),
+        has_server: has_site_server && sight != ClusterView::NoNode && table.files.dhcp != Some(Dhcp::Fabric),
         marked: names(&|host| host.standing(table, sight) == Standing::Marked),
-        online: names(&|host| sight == Sight::Current && host.is_online(table)),
+        online: names(&|host| sight == ClusterView::Current && host.is_online(table)),
     }
 }
 
 /// Returns what a computer with `table` knows of the machines and their rollouts.
-pub fn observe(hosts: &[Host], table: &Table, sight: Sight, network: &Network) -> Observed {
+pub fn observe(hosts: &[Host], table: &Table, sight: ClusterView, network: &Network) -> Observed {
     let mut rollouts = table.fabric.rollout_statuses(&[]);
-    if sight != Sight::NoNode {
+    if sight != ClusterView::NoNode {
         for RolloutStatus { scope: group, rollout, machines, .. } in &mut rollouts {
             for (listed, machine) in rollout.machines.iter().zip(machines) {
                 let host = hosts.iter().find(|host| mac(host.name).0 == *listed).unwrap();
                 table.files.name_of(host.name).clone_into(&mut machine.name);
-                machine.online = sight == Sight::Current && host.is_online(table);
+                machine.online = sight == ClusterView::Current && host.is_online(table);
                 if host.had_turn(rollout) {
                     machine.state = State::Settled;
                 } else if !follows(table, group.text(), host) {
@@ -260,7 +260,7 @@ pub fn observe(hosts: &[Host], table: &Table, sight: Sight, network: &Network) -
             }
         }
     }
-    let node = (sight != Sight::NoNode).then(|| local_node(hosts, table, network));
+    let node = (sight != ClusterView::NoNode).then(|| local_node(hosts, table, network));
     Observed { sight, node, machines: machines(hosts, table, sight), rollouts }
 }
 

@@ -8,8 +8,8 @@ use std::mem::discriminant;
 
 use fabric::id::{NodeId, ObjectId};
 use fabric::trust::{Arch, Head};
-use model::builds::{self, Meant};
-use model::kernel_line::value::default_name;
+use model::builds::{self, BuildLookup};
+use model::kernel_cmdline::value::default_name;
 use model::settings::DHCP_STOP;
 use rollout::{Action, Kind, Rollout};
 
@@ -215,8 +215,8 @@ pub fn deciding_rollout<'a>(table: &'a Table, machine: &str) -> Option<&'a (Stri
 /// Returns the build that the signer of the head `decision` meant by `version`, if it still exists.
 pub fn build(table: &Table, decision: &str, version: &str) -> Option<ObjectId> {
     match builds::meant(table.heads(), decision, IMAGE, version, Arch::X86_64) {
-        Some(Meant::Release(release)) => Some(release),
-        Some(Meant::Removed | Meant::NotHere) => None,
+        Some(BuildLookup::Release(release)) => Some(release),
+        Some(BuildLookup::Removed | BuildLookup::NotReceived) => None,
         None => builds::find(table.heads(), IMAGE, version, Arch::X86_64),
     }
 }

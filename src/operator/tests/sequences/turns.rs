@@ -8,7 +8,7 @@ use std::rc::Rc;
 use bootfabric_operator::marks::Kind;
 use bootfabric_operator::policy::{Forbidden, Policy};
 use bootfabric_operator::publish::Moment;
-use bootfabric_operator::view::{Sight, View};
+use bootfabric_operator::view::{ClusterView, View};
 use fastrand::Rng;
 use rollout::operator::RolloutChange;
 use rollout::status::{Details, RolloutStatus};
@@ -139,8 +139,8 @@ impl Site {
         self.clock += 1;
         let shared = self.shared.clone();
         let table = self.table.clone();
-        let network = hosts::network(&self.hosts, &table, Sight::Current, false);
-        let mut observed = hosts::observe(&self.hosts, &table, Sight::Current, &network);
+        let network = hosts::network(&self.hosts, &table, ClusterView::Current, false);
+        let mut observed = hosts::observe(&self.hosts, &table, ClusterView::Current, &network);
         observed.rollouts = self.statuses();
         if self.overlooks_turns {
             observed

@@ -6,7 +6,7 @@ use std::rc::Rc;
 use bootfabric_operator::marks::Kind;
 use bootfabric_operator::plan::{Harm, Outcome, Refused};
 use bootfabric_operator::publish::{Moment, Retention};
-use bootfabric_operator::view::{Sight, View};
+use bootfabric_operator::view::{ClusterView, View};
 use model::settings::MAX_EARLIER;
 use rollout::ALL;
 use rollout::operator::RolloutChange;
@@ -209,7 +209,7 @@ impl World {
             return Ok(());
         }
         self.wait(MACHINES.len());
-        let is_marked = |host: &Host| host.standing(&self.cluster, Sight::Current) == Standing::Marked;
+        let is_marked = |host: &Host| host.standing(&self.cluster, ClusterView::Current) == Standing::Marked;
         let has_mark = self.hosts.iter().any(is_marked);
         if self.run(CI, &Command::Change(ALL.into(), RolloutChange::Finish), &[])? && has_mark {
             self.reached.insert("a deployment beside a marked machine");
@@ -222,13 +222,15 @@ impl World {
         if computer.link == Link::Connected { &mut self.memory } else { &mut computer.memory }
     }
 
-    fn sight(&self, who: usize) -> Sight {
+    fn sight(&self, who: usize) -> ClusterView {
         match self.computers[who].link {
-            Link::NoNode => Sight::NoNode,
-            Link::CutOff => Sight::CutOff,
-            Link::Connected if !self.hosts.iter().any(Host::has_past) => Sight::Current,
-            Link::Connected if self.hosts.iter().any(|host| host.is_online(&self.cluster)) => Sight::Current,
-            Link::Connected => Sight::CutOff,
+            Link::NoNode => ClusterView::NoNode,
+            Link::CutOff => ClusterView::CutOff,
+            Link::Connected if !self.hosts.iter().any(Host::has_past) => ClusterView::Current,
+            Link::Connected if self.hosts.iter().any(|host| host.is_online(&self.cluster)) => {
+                ClusterView::Current
+            }
+            Link::Connected => ClusterView::CutOff,
         }
     }
 
@@ -237,7 +239,7 @@ impl World {
         shared: &'a Shared,
         computer: &'a Computer,
         hosts: &[Host],
-        sight: Sight,
+        sight: ClusterView,
         network: &Network,
     ) -> View<'a> {
         let table = &computer.table;

@@ -55,7 +55,7 @@ pub struct State {
     /// The connections that have carried a request.
     pub connections: usize,
     /// Its `EthernetInterfaces`.
-    pub cards: Vec<Value>,
+    pub nics: Vec<Value>,
     /// The addresses and link states under the network adapter of its chassis.
     pub ports: Vec<(&'static str, &'static str)>,
     /// The statuses of its next answers, once it has reported that the machine is off.
@@ -132,7 +132,7 @@ impl Mock {
             requests: 0,
             wrong: 0,
             connections: 0,
-            cards: Vec::new(),
+            nics: Vec::new(),
             ports: Vec::new(),
             troubles: Vec::new(),
             has_reported_off: false,
@@ -236,14 +236,14 @@ impl State {
             ("GET", "/systems/own", _) => (200, self.system()),
             ("GET", "/settings", Lenovo) => (200, json!({ "Boot": { "BootOrder": ["Boot0001"] } })),
             ("GET", "/settings", _) => (200, json!({ "Boot": self.boot })),
-            ("GET", "/interfaces", _) => list(self.cards.len()),
+            ("GET", "/interfaces", _) => list(self.nics.len()),
             ("GET", "/chassis", _) => (200, json!({ "NetworkAdapters": link("/adapters") })),
             ("GET", "/adapters", _) => members(["/adapter".into()].into_iter()),
             ("GET", "/adapter", _) => {
                 (200, json!({ "NetworkDeviceFunctions": link("/functions"), "NetworkPorts": link("/ports") }))
             }
             ("GET", "/functions" | "/ports", _) => list(self.ports.len()),
-            ("GET", _, _) if path.starts_with("/interfaces/") => (200, self.cards[number()].clone()),
+            ("GET", _, _) if path.starts_with("/interfaces/") => (200, self.nics[number()].clone()),
             ("GET", _, _) if path.starts_with("/functions/") => {
                 (200, json!({ "Ethernet": { "MACAddress": self.ports[number()].0 } }))
             }

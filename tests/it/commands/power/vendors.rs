@@ -70,11 +70,11 @@ fn a_gpu_board_is_not_mistaken_for_the_machine() {
 fn only_a_real_card_with_a_known_link_names_a_machine() {
     const MAC: &str = "00:00:5e:00:53:01";
     const OTHER: &str = "00:00:5e:00:53:02";
-    let card = |mac: &str, link: Option<&str>, more: Value| {
-        let mut card = more;
-        card["MACAddress"] = mac.into();
-        card["LinkStatus"] = link.into();
-        card
+    let nic = |mac: &str, link: Option<&str>, more: Value| {
+        let mut nic = more;
+        nic["MACAddress"] = mac.into();
+        nic["LinkStatus"] = link.into();
+        nic
     };
     let up = Some("LinkUp");
     let down = Some("LinkDown");
@@ -82,12 +82,12 @@ fn only_a_real_card_with_a_known_link_names_a_machine() {
     let disabled = || json!({ "InterfaceEnabled": false });
     let vlan = || json!({ "EthernetInterfaceType": "Virtual" });
     let to_bmc =
-        card("00:00:5e:00:53:ff", up, json!({ "Links": { "HostInterface": { "@odata.id": "/usb" } } }));
+        nic("00:00:5e:00:53:ff", up, json!({ "Links": { "HostInterface": { "@odata.id": "/usb" } } }));
     let adapter = || vec![(OTHER, "Down"), (MAC, "Up")];
     let (operator, [mock]) = cluster([Vendor::Plain]);
-    for (shape, cards, ports, is_known) in [
-        ("Dell", vec![card(OTHER, down, plain()), card(MAC, None, disabled())], vec![], false),
-        ("HPE", vec![card(MAC, None, json!({ "InterfaceEnabled": null }))], vec![], false),
+    for (shape, nics, ports, is_known) in [
+        ("Dell", vec![nic(OTHER, down, plain()), nic(MAC, None, disabled())], vec![], false),
+        ("HPE", vec![nic(MAC, None, json!({ "InterfaceEnabled": null }))], vec![], false),
         (
             "Supermicro",
             vec![json!({ "MACAddress": MAC, "Status": { "State": "Disabled" } }), to_bmc.clone()],
@@ -95,15 +95,15 @@ fn only_a_real_card_with_a_known_link_names_a_machine() {
             false,
         ),
         ("Lenovo", vec![to_bmc.clone()], adapter(), true),
-        ("AMI", vec![card(OTHER, down, disabled()), card(MAC, up, plain())], vec![], true),
-        ("DMTF", vec![card(MAC, up, plain()), card(MAC, up, vlan()), to_bmc.clone()], vec![], true),
-        ("zeros", vec![card("00:00:00:00:00:00", up, plain())], adapter(), true),
+        ("AMI", vec![nic(OTHER, down, disabled()), nic(MAC, up, plain())], vec![], true),
+        ("DMTF", vec![nic(MAC, up, plain()), nic(MAC, up, vlan()), to_bmc.clone()], vec![], true),
+        ("zeros", vec![nic("00:00:00:00:00:00", up, plain())], adapter(), true),
         ("only the link to the BMC", vec![to_bmc.clone()], vec![], false),
-        ("only a VLAN", vec![card(MAC, up, vlan())], vec![], false),
-        ("disabled", vec![card(MAC, up, disabled())], vec![], false),
-        ("InfiniBand", vec![card(MAC, up, json!({ "LinkNetworkTechnology": "InfiniBand" }))], vec![], false),
+        ("only a VLAN", vec![nic(MAC, up, vlan())], vec![], false),
+        ("disabled", vec![nic(MAC, up, disabled())], vec![], false),
+        ("InfiniBand", vec![nic(MAC, up, json!({ "LinkNetworkTechnology": "InfiniBand" }))], vec![], false),
     ] {
-        mock.state().cards = cards;
+        mock.state().nics = nics;
         mock.state().ports = ports;
         let named = operator.printed(&format!("config name n1 --bmc {PATIENT}")).unwrap();
         assert!(named.contains(if is_known { MAC } else { "uuid = " }), "{shape}: {named}");

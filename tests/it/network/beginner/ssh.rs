@@ -108,7 +108,8 @@ fn after_the_step_of_the_guide_ssh_finds_machines_by_name_across_reboots() -> an
     let _server = own_sshd(&laptop, &n07)?;
     logs_in(&laptop, "ssh root@n07", &n07)?;
 
-    let command = block_with("docs/08-integrations/02-ssh.md", "KnownHostsCommand").replace("/usr/local/bin", "/run/bin");
+    let command = block_with("docs/08-integrations/02-ssh.md", "KnownHostsCommand")
+        .replace("/usr/local/bin", "/run/bin");
     let own_settings = format!("BatchMode yes\nHostName {}\nHostKeyAlias n07\n{command}", n07.address);
     fs::write(laptop.path("run/own_settings"), own_settings)?;
     logs_in(&laptop, "ssh -F /run/own_settings root@n07", &n07)?;

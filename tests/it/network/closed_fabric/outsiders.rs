@@ -25,7 +25,9 @@ const ROUTER: &str = "172.20.0.254/24";
 
 /// Returns each route with whether only members get it.
 fn routes() -> Vec<(&'static str, bool)> {
-    let rows = include_str!("../../../../docs/10-reference/04-routes.md").lines().filter(|line| line.starts_with("| `/"));
+    let rows = include_str!("../../../../docs/10-reference/04-routes.md")
+        .lines()
+        .filter(|line| line.starts_with("| `/"));
     let of_row = |row: &'static str| {
         let names = row.split(" | ").next().unwrap().split('`').skip(1).step_by(2);
         names.map(move |name| (name, row.contains("members only")))

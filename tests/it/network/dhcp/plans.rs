@@ -44,7 +44,7 @@ fn a_name_server_gets_its_address_on_either_card_and_a_router_gets_its_own() -> 
     }
     let offer_to =
         |xid| farm.within(TIMEOUT).find(|it| it.xid == xid && it.kind == DhcpKind::Offer).context("no offer");
-    // The machine boots again, from its other card.
+    // The machine boots again, from its other NIC.
     farm.send(2, 1, Ipv4Addr::UNSPECIFIED, b"\x3c\x20PXEClient:Arch:00007:UNDI:003016\x5d\x02\x00\x07")?;
     assert_eq!(offer_to(2)?.yiaddr, Ipv4Addr::new(172, 20, 8, 11));
     farm.discover(4)?;

@@ -61,7 +61,8 @@ fn a_report_of_a_private_fabric_has_logs_and_no_secret() -> anyhow::Result<()> {
     operator.write("m1.state/kernel-line", line);
 
     let logs = ["console=ttyS1,115200", "site.join=[removed]", "the agent has started", "the agent goes on"];
-    let session = block_with("docs/09-troubleshooting/06-report.md", "bootfabric report").replace("n40", "m1");
+    let session =
+        block_with("docs/09-troubleshooting/06-report.md", "bootfabric report").replace("n40", "m1");
     let typed = session.lines().find_map(|line| line.strip_prefix("$ sudo bootfabric report "));
     let words: Vec<&str> = typed.context("the page has no command")?.split(' ').collect();
     let report = write_report(&operator, &laptop.host, &words)?;

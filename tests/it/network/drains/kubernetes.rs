@@ -1,4 +1,4 @@
-//! `docs/08-integrations/07-kubernetes.md`, with a case for each row of its table.
+//! `docs/08-integrations/07-kubernetes.md`, with a case for each way in which a drain can end.
 
 use std::fs;
 

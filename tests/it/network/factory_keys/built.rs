@@ -5,7 +5,7 @@ use std::path::Path;
 
 use anyhow::{Context, ensure};
 use blake3::hash;
-use model::kernel_line::Parsed;
+use model::kernel_cmdline::Parsed;
 use netlab::Event;
 
 use super::changes::patched;

@@ -8,7 +8,7 @@ use model::node_options::NodeConfig;
 use netlab::Event;
 
 use super::{NETWORK, ORIGIN, ROOT_BYTES, build, init};
-use testkit::first_stage::{kernel_line, with_line};
+use testkit::first_stage::{kernel_cmdline, with_line};
 use testkit::link::Link;
 use testkit::operator::{Operator, PARTS, each};
 use testkit::parts::KERNEL;
@@ -48,7 +48,7 @@ fn change_on_a_full_disk(name: &'static str, has_node: bool) -> anyhow::Result<(
     let bare = link.host("n1", "172.19.8.9/25")?;
     if has_node {
         operator.up_on(&link.host("origin", &format!("{ORIGIN}/25"))?)?;
-        kernel_line(&bare, ORIGIN)?;
+        kernel_cmdline(&bare, ORIGIN)?;
     }
 
     for pages in 0.. {
@@ -61,7 +61,7 @@ fn change_on_a_full_disk(name: &'static str, has_node: bool) -> anyhow::Result<(
         }
         ensure!(said.contains("not enough space") && pages < 100, "{said}");
         ensure!(released(&operator)? == old.release, "it is released after: {said}");
-        ensure!(!has_node || kernel_line(&bare, ORIGIN)?.contains(&old.release), "it boots after: {said}");
+        ensure!(!has_node || kernel_cmdline(&bare, ORIGIN)?.contains(&old.release), "it boots after: {said}");
     }
     assert_eq!(released(&operator)?, new.release);
 
@@ -100,16 +100,16 @@ fn start_on_a_full_disk(name: &'static str, private: bool) -> anyhow::Result<()>
     }
     let origin = link.host("origin", &format!("{ORIGIN}/25"))?;
     let first = operator.up_on(&origin)?;
-    kernel_line(&listed, ORIGIN)?;
+    kernel_cmdline(&listed, ORIGIN)?;
     first.kill()?;
     // A power failure empties the state directory, so the node gets a new key.
     fs::remove_dir_all(operator.path("state"))?;
 
     fill(&operator, 0)?;
     let _second = operator.up_on(&origin)?;
-    let line = kernel_line(&unlisted, ORIGIN)?;
+    let line = kernel_cmdline(&unlisted, ORIGIN)?;
     ensure!(line.contains(&usual.release), "{line}");
-    let config = NodeConfig { private, ..with_line(config, &kernel_line(&listed, ORIGIN)?) };
+    let config = NodeConfig { private, ..with_line(config, &kernel_cmdline(&listed, ORIGIN)?) };
     let agent = operator.start_agent(this_program().as_ref(), &listed, &config)?;
     let is_root = |event: &Event| event.is("blob-complete") && event.text("blob") == Some(&pinned.root);
     listed.events().wait_for("the root", TIMEOUT, is_root).with_context(|| agent.describe())?;

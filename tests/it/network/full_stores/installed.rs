@@ -8,8 +8,8 @@ use std::path::Path;
 use std::process::Command;
 
 use anyhow::{Context, ensure};
-use model::kernel_line::Parsed;
-use model::kernel_line::disk::DiskRoot;
+use model::kernel_cmdline::Parsed;
+use model::kernel_cmdline::disk::DiskRoot;
 use model::node_options::NodeConfig;
 use model::paths::{STATE, STORE};
 use netlab::{Host, Process};
@@ -119,7 +119,7 @@ impl InstalledDisk {
         Ok(menu.lines().find_map(|line| line.split_once("vmlinuz ")).context("no kernel")?.1.to_owned())
     }
 
-    /// Waits until the next start and the one after it are of these `versions`, and returns their kernel lines.
+    /// Waits until the next start and the one after it are of these `versions`, and returns their kernel command lines.
     fn starts(&self, versions: [u8; 2]) -> anyhow::Result<[String; 2]> {
         let lines = || {
             let block = self.read("2", "grubenv").ok()?;

@@ -15,7 +15,7 @@ use operator::home::Home;
 use serde_json::json;
 
 use super::{NETWORK, ORIGIN, boot, build, fabric_of, init, labels};
-use testkit::first_stage::{kernel_line, with_line};
+use testkit::first_stage::{kernel_cmdline, with_line};
 use testkit::link::Link;
 use testkit::operator::{Operator, PARTS, each};
 use testkit::parts::{KERNEL, run};
@@ -278,11 +278,11 @@ fn measure(operator: &Operator) -> anyhow::Result<Vec<f64>> {
     let link = Link::new("ages")?.context("no lab")?;
     let up = operator.up_on(&link.host("origin", &format!("{ORIGIN}/25"))?)?;
     let host = link.host("n1", "172.19.8.9/25")?;
-    let config = with_line(operator.config_of(&host)?, &kernel_line(&host, ORIGIN)?);
+    let config = with_line(operator.config_of(&host)?, &kernel_cmdline(&host, ORIGIN)?);
     operator.start_agent(this_program().as_ref(), &host, &config)?;
     let is_root = |event: &netlab::Event| event.is("blob-complete") && event.text("role") == Some("root");
     host.events().wait_for("the root", TIMEOUT, is_root)?;
-    kernel_line(&link.host("n2", "172.19.8.10/25")?, [172, 19, 8, 9].into())?;
+    kernel_cmdline(&link.host("n2", "172.19.8.10/25")?, [172, 19, 8, 9].into())?;
     let agent = node::control::served_by(&node::control::socket_path(&config.state))?;
     let clock = nix::time::clock_getcpuclockid(nix::unistd::Pid::from_raw(agent))?;
     let nodes =

@@ -1,9 +1,9 @@
-//! `docs/04-networking/02-addresses.md`: the fabric's own subnet grows, or moves.
+//! `docs/04-networking/04-racks.md`: the fabric's own subnet grows, or moves.
 
 use anyhow::ensure;
 
 use super::{NETWORK, ORIGIN, boot, build, fabric_of};
-use testkit::first_stage::kernel_line;
+use testkit::first_stage::kernel_cmdline;
 use testkit::link::Link;
 use testkit::{TIMEOUT, eventually};
 
@@ -26,7 +26,7 @@ fn the_first_subnet_is_widened_and_then_left() -> anyhow::Result<()> {
     up.kill()?;
     let up = operator.up_on(&origin)?;
     let far = link.host("far", "172.19.15.9/21")?;
-    assert!(kernel_line(&far, ORIGIN)?.contains("=172.19.15.9/21 "));
+    assert!(kernel_cmdline(&far, ORIGIN)?.contains("=172.19.15.9/21 "));
     let agent = boot(&operator, &far, &built)?;
 
     for (text, options, remedy) in [

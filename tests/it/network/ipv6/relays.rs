@@ -48,7 +48,7 @@ fn dhcrelay(router: &Host, node: &Node) -> anyhow::Result<Process> {
     Ok(process)
 }
 
-/// Checks that the node knows a client of the second rack by its hardware address, and gives it an address and a loader.
+/// Checks that the node knows a client of the second rack by its MAC address, and gives it an address and a loader.
 fn check_boot(node: &Node, client: &Host) -> anyhow::Result<()> {
     let lease = dhclient::lease(client, Class::Firmware)?;
     let rack: Ipv4Net = ROUTER[1].parse()?;

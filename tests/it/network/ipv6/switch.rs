@@ -6,7 +6,7 @@ use std::path::Path;
 use anyhow::{Context, ensure};
 use ipnet::Ipv4Net;
 use model::families::Prefix;
-use model::kernel_line::Parsed;
+use model::kernel_cmdline::Parsed;
 use model::node_options::NodeConfig;
 use netlab::{Capture, CaptureOptions, Cidr, Host, Lab, Switch};
 use serde_json::Value;

@@ -1,4 +1,4 @@
-//! A site's server refuses an address, appears late, or keeps the lease of a replaced card.
+//! A site's server refuses an address, appears late, or keeps the lease of a replaced NIC.
 
 use std::fs;
 

@@ -61,8 +61,8 @@ impl Members {
         for (number, host) in &self.hosts {
             let address = address(*number);
             let mac = host.mac();
-            let card = host.interface();
-            writeln!(entries, "neighbour replace {address} lladdr {mac} dev {card} nud permanent")?;
+            let nic = host.interface();
+            writeln!(entries, "neighbour replace {address} lladdr {mac} dev {nic} nud permanent")?;
         }
         let file = self.operator.path("neighbours");
         fs::write(&file, entries)?;

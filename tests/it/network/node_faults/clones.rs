@@ -1,4 +1,4 @@
-//! Two running machines with one hardware address, or with one node key.
+//! Two running machines with one MAC address, or with one node key.
 
 use anyhow::ensure;
 
@@ -49,7 +49,7 @@ fn with_clone(lab: &str, sickness: Sickness, rack: usize) -> anyhow::Result<Opti
     let twins = ["m1", "m1-clone"].map(|name| site.machines[name].mac);
     eventually("one of the two is named", DEADLINE, || {
         let status = status(&site)?;
-        // A DHCP server may also refuse the address of a second machine with the same hardware address.
+        // A DHCP server may also refuse the address of a second machine with the same MAC address.
         let mut faults = twins.map(|mac| status.faults(mac)).concat();
         faults.retain(|fault| *fault != "lease");
         faults.dedup();

@@ -57,7 +57,7 @@ impl OneSwitch {
         self.operator.write("cluster.toml", text);
     }
 
-    /// Starts the node of the machine at this `place` of the list, whose kernel line names `release`.
+    /// Starts the node of the machine at this `place` of the list, whose kernel command line names `release`.
     pub(super) fn start(&self, place: u8, release: &str, is_private: bool) -> anyhow::Result<Node> {
         let host = &self.hosts[usize::from(place)];
         self.operator.boot(&self.operator.program, host, FIRST + place, release, is_private)

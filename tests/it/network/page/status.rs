@@ -112,7 +112,9 @@ fn status_route_and_metrics_follow_the_machines() -> anyhow::Result<()> {
 #[test]
 fn promtool_checks_and_tests_the_example_rules() {
     let root = Path::new(env!("CARGO_MANIFEST_DIR"));
-    for words in ["check rules --lint-fatal docs/examples/alerts.yml", "test rules tests/page/alerts-test.yml"] {
+    for words in
+        ["check rules --lint-fatal docs/examples/alerts.yml", "test rules tests/page/alerts-test.yml"]
+    {
         done(&Command::new("promtool").args(words.split(' ')).current_dir(root).output().unwrap());
     }
 }

@@ -111,7 +111,7 @@ pub(super) fn declared(operator: &Operator, source: &Path) -> anyhow::Result<Lin
     let mut all = &command_line(operator) | &fields(operator);
     all.extend(make_targets(source)?);
     all.extend(events(&fs::read_to_string(source.join("src/model/event.rs"))?)?);
-    all.extend(kernel_arguments(&fs::read_to_string(source.join("src/model/kernel_line.rs"))?)?);
+    all.extend(kernel_arguments(&fs::read_to_string(source.join("src/model/kernel_cmdline.rs"))?)?);
     let unlisted = UNLISTED_FLAGS.into_iter().map(|flag| format!("flag {flag}"));
     all.extend(unlisted.filter(|line| is_there(line, operator, &Lines::new())));
     Ok(all)
@@ -190,9 +190,9 @@ fn make_targets(source: &Path) -> anyhow::Result<Lines> {
     Ok(targets.map(|name| format!("make {name}")).collect())
 }
 
-/// Returns the keys that the function `take` matches in the source text of `kernel_line.rs`.
+/// Returns the keys that the function `take` matches in the source text of `kernel_cmdline.rs`.
 fn kernel_arguments(source: &str) -> anyhow::Result<Lines> {
-    let (_, rest) = source.split_once("fn take(").context("kernel_line.rs has no function take")?;
+    let (_, rest) = source.split_once("fn take(").context("kernel_cmdline.rs has no function take")?;
     let lines = rest.lines().take_while(|line| *line != "    }").map(str::trim);
     let patterns = lines.filter_map(|line| Some(line.split_once(" => ")?.0));
     // A guard compares the value.

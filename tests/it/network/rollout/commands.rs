@@ -6,7 +6,7 @@ use anyhow::{Context, ensure};
 use netlab::Process;
 use testkit::{TIMEOUT, eventually};
 
-use super::trial::Trial;
+use super::cluster::Trial;
 
 /// Text that systemd or a shell might change. The command compares it with what its shell got.
 const TRICKY: &str = r#"$(: %n 100%% \x41 \\ ;); d=job1; echo "/scratch/${d} $d" '$$ é  "	' >DIR/expanded

@@ -3,7 +3,7 @@
 use anyhow::{Context, ensure};
 use netlab::LinkShape;
 
-use super::trial::Trial;
+use super::cluster::Trial;
 use super::{Cluster, Machine, ROLLOUT};
 use testkit::link::{Link, POOL, put_root};
 use testkit::operator::each;

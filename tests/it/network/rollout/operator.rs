@@ -7,7 +7,7 @@ use anyhow::ensure;
 use testkit::{TIMEOUT, eventually};
 
 use super::START;
-use super::trial::Trial;
+use super::cluster::Trial;
 
 #[test]
 fn after_back_a_canary_that_hangs_gets_the_old_version_and_is_resumed() -> anyhow::Result<()> {

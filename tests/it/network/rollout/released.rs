@@ -2,7 +2,7 @@
 
 use testkit::this_program;
 
-use super::trial::Trial;
+use super::cluster::Trial;
 
 #[test]
 fn new_nodes_complete_a_rollout_that_the_last_release_has_half_done() -> anyhow::Result<()> {

@@ -3,7 +3,7 @@
 use anyhow::{Context, ensure};
 use serde_json::{Value, json};
 
-use super::trial::Trial;
+use super::cluster::Trial;
 use testkit::operator::each;
 use testkit::site::DEADLINE;
 use testkit::site::{COMMON, Listing, Options, Site, Sizes};

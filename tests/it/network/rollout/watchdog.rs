@@ -13,7 +13,7 @@ use nix::sys::stat::Mode;
 use testkit::{TIMEOUT, eventually};
 
 use super::Cluster;
-use super::trial::Trial;
+use super::cluster::Trial;
 
 /// `WDIOC_SETTIMEOUT` (linux/watchdog.h).
 const SET_TIMEOUT: u32 = 0xc004_5706;

@@ -60,7 +60,7 @@ pub(super) const ACTIONS: &[Action] = &[
     row("partition", 2, network::partition),
     row("reconnect", 2, network::reconnect),
     row("wrong-cable", 1, network::wrong_cable),
-    row("card-down", 2, network::card_down),
+    row("card-down", 2, network::nic_down),
     row("user-request", 2, network::user_request),
     row("site-outage", 2, network::site_outage),
     row("visitors", 1, visitors::fill_pool),

@@ -135,7 +135,7 @@ fn up_boots_nobody_on_a_foreign_link_unless_no_machine_answers() -> anyhow::Resu
         node.kill()?;
     }
 
-    // Two cards: the machine answers through the router, but it is also on the link of the named one.
+    // Two NICs: the machine answers through the router, but it is also on the link of the named one.
     laptop.connect(&team.link.switch, "eth1")?;
     ip(laptop, "address add 172.16.0.9/24 dev eth1")?;
     let node = bob.up_with_options(laptop, "--interface eth1")?;

@@ -87,9 +87,9 @@ fn a_script_can_refuse_to_undo_another_keys_change() -> anyhow::Result<()> {
 fn a_change_names_the_machines_whose_version_address_or_secrets_it_changes() -> anyhow::Result<()> {
     let Some(team) = Team::with_machines("effects", 0)? else { return Ok(()) };
     let ann = &team.ann;
-    let cluster = |group: &str, card: u8| {
+    let cluster = |group: &str, nic: u8| {
         format!(
-            "[group.{group}]\n[node.m1]\nmac = '02:00:00:00:09:0{card}'\naddress = '10.77.0.1{card}'\ngroup = '{group}'\n"
+            "[group.{group}]\n[node.m1]\nmac = '02:00:00:00:09:0{nic}'\naddress = '10.77.0.1{nic}'\ngroup = '{group}'\n"
         )
     };
     set(ann, "cluster.toml", &cluster("compute", 1))?;

@@ -13,7 +13,7 @@ use serde_json::Value;
 
 use testkit::TIMEOUT;
 use testkit::first_stage::carry_voucher;
-use testkit::first_stage::{kernel_line, with_line};
+use testkit::first_stage::{kernel_cmdline, with_line};
 use testkit::link::*;
 use testkit::{eventually, this_program};
 
@@ -110,7 +110,7 @@ impl Machine {
         )?;
         put(&root, files)?;
         fs::copy("/bin/busybox", root.join("bin/busybox"))?;
-        let line = kernel_line(&host, origin.address)?;
+        let line = kernel_cmdline(&host, origin.address)?;
         fs::write(root.join("cmdline"), &line)?;
         let trust_root = KeyDir::new(home.join("keys")).trust_root()?;
         let defaults = NodeConfig::booted(host.name(), host.interface(), host.mac().to_string(), trust_root);

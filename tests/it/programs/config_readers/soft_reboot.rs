@@ -3,7 +3,7 @@
 use std::fs;
 
 use anyhow::{Context, ensure};
-use model::kernel_line::{Parsed, sealed};
+use model::kernel_cmdline::{Parsed, sealed};
 use netlab::Event;
 use serde_json::Value;
 

@@ -1,4 +1,4 @@
-//! Checks names that the manual tells the reader to put into other programs, or on the kernel line.
+//! Checks names that the manual tells the reader to put into other programs, or on the kernel command line.
 
 use std::path::Path;
 
@@ -19,7 +19,7 @@ fn the_first_stage_knows_every_kernel_argument_of_the_manual() {
         for code in page.inline_code() {
             if code.starts_with("bootfabric.") && !NO_ARGUMENTS.contains(&code.as_str()) {
                 named += 1;
-                if !model::kernel_line::Parsed::read(&code).unknown.is_empty() {
+                if !model::kernel_cmdline::Parsed::read(&code).unknown.is_empty() {
                     mistakes.push(format!("{}: `{code}` is unknown", page.name));
                 }
             }

@@ -48,7 +48,7 @@ fn drift_is_shown_and_repaired_and_cloud_init_accepts_its_seed() -> anyhow::Resu
     let root = Path::new(root.with_context(|| String::from_utf8_lossy(&made.stderr).into_owned())?);
     let home = cluster.lab().directory().join("origin.home");
     ensure!(Command::new(program).args(["init", "--fabric"]).arg(&home).status()?.success());
-    let version = ["--version", "1", "--fast", "--cmdline", &Assets::kernel_line("")];
+    let version = ["--version", "1", "--fast", "--cmdline", &Assets::kernel_cmdline("")];
     cluster.assets().build(RootKind::Debian, root, &home, &version)?;
     let origin = cluster.start_host("origin", home, &[])?;
     let bench = Debian { cluster, origin };

@@ -58,7 +58,7 @@ fn a_machine_is_not_degraded_once_its_nfs_server_has_come() -> anyhow::Result<()
     let root = Path::new(root.with_context(|| String::from_utf8_lossy(&made.stderr).into_owned())?);
     let home = cluster.lab().directory().join("origin.home");
     ensure!(Command::new(program).args(["init", "--fabric"]).arg(&home).status()?.success());
-    let version = ["--version", "1", "--fast", "--cmdline", &Assets::kernel_line("")];
+    let version = ["--version", "1", "--fast", "--cmdline", &Assets::kernel_cmdline("")];
     cluster.assets().build(RootKind::Debian, root, &home, &version)?;
     let origin = cluster.start_host("origin", home, &[])?;
     let bench = Debian { cluster, origin };

@@ -106,11 +106,11 @@ impl<'a> Laptop<'a> {
 
         let disk = lab.directory().join("transfer.disk");
         make_disk(&disk)?;
-        let line = Assets::kernel_line("");
+        let line = Assets::kernel_cmdline("");
         let kernel = DirectKernel::new(&system.join("vmlinuz"), &system.join("initramfs"), &line);
-        let spec = MachineSpec::new("laptop", Firmware::Kernel(kernel)).memory_mib(4096).cards(2).disk(&disk);
+        let spec = MachineSpec::new("laptop", Firmware::Kernel(kernel)).memory_mib(4096).nics(2).disk(&disk);
         let machine = lab.machine(&spec, &uplink)?;
-        machine.move_card(1, cluster.switch())?;
+        machine.move_nic(1, cluster.switch())?;
         let laptop = Self { cluster, machine, router, disk };
         laptop.machine.console().wait_for("Linux version", BOOT_DEADLINE)?;
         laptop.set_cable(false)?;

@@ -5,7 +5,7 @@ use std::path::Path;
 use anyhow::{Context, ensure};
 use netlab::{DiskBus, Hardware};
 
-use super::PATIENCE;
+use super::TIMEOUT;
 use testkit::cluster::MachineNode;
 use testkit::cluster::debian::Debian;
 use testkit::eventually;
@@ -100,7 +100,7 @@ pub(super) fn create(lab: &Debian, machine: &MachineNode) -> anyhow::Result<()> 
 /// Waits until the service has started for the first time.
 pub(super) fn wait_for_service(lab: &Debian, machine: &MachineNode) -> anyhow::Result<()> {
     let runs = || lab.ssh(machine, "mountpoint /srv/idle && test -s /srv/multipath/log").ok();
-    eventually("the service starts", PATIENCE, runs).map(drop).with_context(|| machine.machine.describe())
+    eventually("the service starts", TIMEOUT, runs).map(drop).with_context(|| machine.machine.describe())
 }
 
 /// Checks the volumes after a soft reboot. The service has then started `starts` times.

@@ -230,7 +230,7 @@ fn a_node_announces_its_own_address_again() {
     let mut core = Core::new(config(1), member(1)).unwrap();
     let announced = drain(&mut core).records;
     assert_eq!((announced[0].address, announced[0].state), (Ipv4Addr::new(10, 0, 0, 1), LeaseState::Member));
-    // The boot stages of its machine had leases under the same hardware address.
+    // The boot stages of its machine had leases under the same MAC address.
     let earlier = record([2, 0, 0, 0, 0, 1], 144, LeaseState::Bound, 40, 2);
     core.merge(Time::ZERO, &[earlier]);
     let again = drain(&mut core).records;

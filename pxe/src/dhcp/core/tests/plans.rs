@@ -1,4 +1,4 @@
-//! Address plans: two cards with one address, and routers and name servers that are clients.
+//! Address plans: two NICs with one address, and routers and name servers that are clients.
 
 use std::net::Ipv4Addr;
 
@@ -12,20 +12,20 @@ use crate::dhcp::fixtures::{self, DISCOVER, REQUEST};
 use crate::dhcp::packet::{MessageType, OptionCode};
 
 const ADDRESS: Ipv4Addr = Ipv4Addr::new(10, 0, 0, 150);
-const CARDS: [[u8; 6]; 2] = [[2, 0, 0, 0, 7, 1], [2, 0, 0, 0, 7, 2]];
+const NICS: [[u8; 6]; 2] = [[2, 0, 0, 0, 7, 1], [2, 0, 0, 0, 7, 2]];
 
-fn card(mac: [u8; 6], name: &str) -> Reservation {
+fn nic(mac: [u8; 6], name: &str) -> Reservation {
     Reservation { name: Some(name.into()), ..Reservation::of_address(ClientKey::ethernet(mac), ADDRESS) }
 }
 
 fn bonded() -> Config {
-    Config { reservations: CARDS.map(|mac| card(mac, "n1")).into(), ..config(1) }
+    Config { reservations: NICS.map(|mac| nic(mac, "n1")).into(), ..config(1) }
 }
 
 #[test]
 fn the_card_that_boots_gets_the_address_of_its_machine() {
     let mut bench = Bench::new(bonded());
-    for mac in CARDS.into_iter().cycle().take(5) {
+    for mac in NICS.into_iter().cycle().take(5) {
         let key = ClientKey::ethernet(mac);
         assert_eq!(offer(&mut bench, fixtures::uefi_pxe(DISCOVER, mac), None).reply().yiaddr, ADDRESS);
         let acked = bench.broadcast(select(fixtures::uefi_pxe(REQUEST, mac), ADDRESS));
@@ -38,37 +38,37 @@ fn the_card_that_boots_gets_the_address_of_its_machine() {
 
 #[test]
 fn the_node_that_ran_on_the_other_card_is_no_conflict() {
-    let own = ClientKey::ethernet(CARDS[0]);
+    let own = ClientKey::ethernet(NICS[0]);
     let mut before = Core::new(Config { server: ADDRESS, own, ..bonded() }, member(2)).unwrap();
     let mut bench = Bench::new(bonded());
     bench.merge(&drain(&mut before).records);
     bench.core.address_taken(bench.now, ADDRESS, Some(own));
-    let offered = offer(&mut bench, fixtures::uefi_pxe(DISCOVER, CARDS[1]), None);
+    let offered = offer(&mut bench, fixtures::uefi_pxe(DISCOVER, NICS[1]), None);
     assert_eq!(offered.reply().yiaddr, ADDRESS);
-    let acked = bench.broadcast(select(fixtures::uefi_pxe(REQUEST, CARDS[1]), ADDRESS));
+    let acked = bench.broadcast(select(fixtures::uefi_pxe(REQUEST, NICS[1]), ADDRESS));
     assert_eq!(acked.reply().message_type, MessageType::Ack);
     assert!(!offered.stages().contains(&Stage::Conflict) && !acked.stages().contains(&Stage::Conflict));
 }
 
 #[test]
 fn two_machines_cannot_share_an_address() {
-    let unnamed = CARDS.map(|mac| Reservation::of_address(ClientKey::ethernet(mac), ADDRESS));
-    for reservations in [[card(CARDS[0], "n1"), card(CARDS[1], "n2")], unnamed] {
+    let unnamed = NICS.map(|mac| Reservation::of_address(ClientKey::ethernet(mac), ADDRESS));
+    for reservations in [[nic(NICS[0], "n1"), nic(NICS[1], "n2")], unnamed] {
         assert!(Settings::new(Config { reservations: reservations.into(), ..config(1) }).is_err());
     }
 }
 
 #[test]
 fn a_router_and_name_server_gets_its_reserved_address_and_is_not_its_own_router() {
-    let mut config = Config { reservations: vec![card(CARDS[0], "head")], ..config(1) };
+    let mut config = Config { reservations: vec![nic(NICS[0], "head")], ..config(1) };
     config.subnets[0].routers = vec![ADDRESS];
     config.subnets[0].name_servers = vec![ADDRESS, SERVER];
     let mut bench = Bench::new(config);
-    assert_eq!(bench.lease(|kind| fixtures::plain(kind, CARDS[0])), ADDRESS);
-    let own = bench.broadcast(fixtures::plain(DISCOVER, CARDS[0]));
+    assert_eq!(bench.lease(|kind| fixtures::plain(kind, NICS[0])), ADDRESS);
+    let own = bench.broadcast(fixtures::plain(DISCOVER, NICS[0]));
     assert_eq!(own.reply().option(OptionCode::Router), None);
     assert_eq!(own.reply().option(OptionCode::DomainNameServer), Some(&[10, 0, 0, 150, 10, 0, 0, 1][..]));
-    let asks = fixtures::plain(DISCOVER, CARDS[1]).address(OptionCode::RequestedIpAddress, ADDRESS);
+    let asks = fixtures::plain(DISCOVER, NICS[1]).address(OptionCode::RequestedIpAddress, ADDRESS);
     let other = bench.broadcast(asks);
     assert_ne!(other.reply().yiaddr, ADDRESS);
     assert_eq!(other.reply().address_option(OptionCode::Router), Some(ADDRESS));

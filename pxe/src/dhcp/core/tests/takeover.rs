@@ -1,4 +1,4 @@
-//! A reserved address that another client had: replaced machines, and machines with two cards.
+//! A reserved address that another client had: replaced machines, and machines with two NICs.
 
 use std::net::Ipv4Addr;
 use std::time::Duration;

@@ -154,8 +154,8 @@ fn a_running_machine_hides_no_files_and_abandons_none() {
 #[test]
 fn a_wider_or_narrower_path_hides_no_data() {
     // A boot hides a checkout in `/srv` or `/mnt`.
-    let guide =
-        fs::read_to_string(concat!(env!("CARGO_MANIFEST_DIR"), "/../../docs/05-storage/04-state.md")).unwrap();
+    let guide = fs::read_to_string(concat!(env!("CARGO_MANIFEST_DIR"), "/../../docs/05-storage/04-state.md"))
+        .unwrap();
     let Some(mut machine) = Machine::new(32) else { return };
     let entry = |path| format!("state = {{disks = 'nvme', keep = true, directories = '{path}'}}");
     machine.boot(0, "");

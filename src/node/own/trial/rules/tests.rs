@@ -276,12 +276,12 @@ fn the_first_answer_ends_the_trial_of_a_network() {
 
 #[test]
 fn the_time_for_a_port_counts_from_the_return_of_its_link_and_has_an_end() {
-    let patience = |has_link: fn(u64) -> bool| {
+    let timeout = |has_link: fn(u64) -> bool| {
         let mut port = PortTime::default();
         (0..1000).find(|second| port.is_over(Duration::from_secs(*second), has_link(*second)))
     };
-    assert_eq!(patience(|_| true), Some(45));
-    assert_eq!(patience(|_| false), Some(45));
-    assert_eq!(patience(|second| !(1..30).contains(&second)), Some(75));
-    assert_eq!(patience(|second| second % 4 == 0), Some(80));
+    assert_eq!(timeout(|_| true), Some(45));
+    assert_eq!(timeout(|_| false), Some(45));
+    assert_eq!(timeout(|second| !(1..30).contains(&second)), Some(75));
+    assert_eq!(timeout(|second| second % 4 == 0), Some(80));
 }

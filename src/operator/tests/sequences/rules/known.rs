@@ -1,6 +1,6 @@
 //! The rule for accepting unlisted machines.
 
-use bootfabric_operator::view::Sight;
+use bootfabric_operator::view::ClusterView;
 use config::known;
 
 use super::signing::Signing;
@@ -34,7 +34,7 @@ pub fn check(signing: &Signing<'_>, after: &Table, reached: &mut Reached) -> Rul
         let name = host.name;
         let old = decision(before, name);
         let new = decision(after, name);
-        let runs = signing.sight == Sight::Current && signing.is_online(host);
+        let runs = signing.sight == ClusterView::Current && signing.is_online(host);
         let is_unlisted = !before.files.lists(name) && !next.lists(name);
         let expected = match signing.command {
             Command::Accept(named) if *named == name => Some(true),

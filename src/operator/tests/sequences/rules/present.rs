@@ -3,7 +3,7 @@
 use bootfabric_operator::cold_start::{ColdStart, Service, report};
 use bootfabric_operator::machines::{Stage, complete};
 use bootfabric_operator::publish::update_first_release;
-use bootfabric_operator::view::Sight;
+use bootfabric_operator::view::ClusterView;
 use fabric::trust::{Arch, Head};
 use model::settings::RELEASE_HEAD;
 
@@ -21,7 +21,7 @@ const LEAP: u64 = 256;
 
 /// Returns the machines that are online, and those that are listed and expected back.
 fn in_service(world: &World) -> impl Iterator<Item = &Host> {
-    world.hosts.iter().filter(|host| match host.standing(&world.cluster, Sight::Current) {
+    world.hosts.iter().filter(|host| match host.standing(&world.cluster, ClusterView::Current) {
         Standing::Active => true,
         Standing::Silent => world.cluster.files.lists(host.name) && host.system.is_some(),
         Standing::Marked => false,
@@ -32,7 +32,7 @@ fn in_service(world: &World) -> impl Iterator<Item = &Host> {
 fn reported(world: &World, service: Service) -> Vec<&'static str> {
     let table = &world.cluster;
     let choices = table.choices();
-    let seen = hosts::machines(&world.hosts, table, Sight::Current);
+    let seen = hosts::machines(&world.hosts, table, ClusterView::Current);
     let mut machines = complete(seen, &table.configuration, table.heads(), Stage::Unseen);
     if world.planted == Some(Planted::StatusOmitsUnlisted) {
         machines.retain(|machine| !machine.name.is_empty());
@@ -85,7 +85,7 @@ pub fn check_status(world: &mut World) -> RuleResult {
     let table = &world.cluster;
     // A machine that was expelled during its boot still waits for its files.
     let reads = |host: &Host| if host.power == Power::Booting { host.release() } else { host.reads(table) };
-    let network = hosts::network(&world.hosts, table, Sight::Current, world.has_site_server);
+    let network = hosts::network(&world.hosts, table, ClusterView::Current, world.has_site_server);
     let ask = |host: &Host| {
         let answer = judge::ask(&world.shared, table, host.name, reads(host));
         (host.name, network.complete(answer, &table.files, host.name))

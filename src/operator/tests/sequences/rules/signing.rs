@@ -2,7 +2,7 @@
 
 use bootfabric_operator::marks::Kind;
 use bootfabric_operator::plan::{Effect, Harm};
-use bootfabric_operator::view::Sight;
+use bootfabric_operator::view::ClusterView;
 use fabric::trust::Head;
 use rollout::{ALL, Action};
 
@@ -19,7 +19,7 @@ pub struct Signing<'a> {
     pub shared: &'a Shared,
     pub before: &'a Table,
     pub hosts: &'a [Host],
-    pub sight: Sight,
+    pub sight: ClusterView,
     pub network: &'a Network,
     pub command: &'a Command,
     pub allowed: &'a [Harm],
@@ -45,13 +45,13 @@ impl Signing<'_> {
     /// Checks that a command which was refused for a harm would have done one. It would have led to `after`.
     pub fn check_refusal(&self, after: &Table, reached: &mut Reached) -> RuleResult {
         reached.insert("a harm is refused");
-        if self.sight == Sight::NoNode {
+        if self.sight == ClusterView::NoNode {
             reached.insert("a harm is refused without a node");
         }
         if self.hosts.iter().any(|host| self.is_shut_down(host)) {
             reached.insert("a harm is refused after a shutdown");
         }
-        if self.sight == Sight::Current
+        if self.sight == ClusterView::Current
             && self.hosts.iter().any(|host| host.system.is_none() && host.has_past())
         {
             reached.insert("a harm is refused after a power failure");
@@ -97,7 +97,7 @@ impl Signing<'_> {
                 Rule::MarksFailNothing
                     .require(unmarked.is_empty() || !unmarked.iter().all(runs), || text.clone())
             }
-            Command::Change(group, _) if error.is::<Asks>() && self.sight == Sight::Current => {
+            Command::Change(group, _) if error.is::<Asks>() && self.sight == ClusterView::Current => {
                 let rollout = self.before.rollout(group).unwrap();
                 let listed = self.hosts.iter().filter(|host| rollout.machines.contains(&mac(host.name).0));
                 let unmarked: Vec<&Host> =
@@ -136,7 +136,7 @@ impl Signing<'_> {
         let is_expected = |other: &Host| self.is_expected(other, other.standing(self.before, self.sight));
         self.is_marked(host)
             && host.mark(self.before, self.sight) == Some(Kind::Off)
-            && (host.has_past() || self.sight != Sight::Current)
+            && (host.has_past() || self.sight != ClusterView::Current)
             && !self.hosts.iter().any(is_expected)
     }
 
@@ -149,7 +149,7 @@ impl Signing<'_> {
     }
 
     fn ask(&self, host: &Host, table: &Table) -> Answer {
-        let reads = host.reads(self.before).filter(|_| self.sight == Sight::Current);
+        let reads = host.reads(self.before).filter(|_| self.sight == ClusterView::Current);
         let marked = self.hosts.iter().filter(|other| self.standing(other) == Standing::Marked);
         let marked = marked.map(|other| other.name).collect();
         let network = Network { marked, online: self.network.online.clone(), ..*self.network };
@@ -281,7 +281,7 @@ impl Signing<'_> {
                 Fault::NoVersion(version) => *version == rollout.to,
                 fault => matches!(fault, Fault::NoInit(..)),
             };
-            self.sight == Sight::Current && reboots && follows && is_about_version
+            self.sight == ClusterView::Current && reboots && follows && is_about_version
         });
         Rule::HarmIsRefused.require(stopped.is_empty() || self.allows(Harm::Unbootable), || {
             format!("it reboots {stopped:?}")

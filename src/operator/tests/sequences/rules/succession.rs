@@ -1,7 +1,7 @@
 //! The rule for files that rename a machine, or give its name to other hardware.
 
 use bootfabric_operator::marks::Kind;
-use bootfabric_operator::view::Sight;
+use bootfabric_operator::view::ClusterView;
 use rollout::Action;
 
 use super::signing::Signing;
@@ -33,7 +33,7 @@ pub fn check(signing: &Signing<'_>, after: &Table, reached: &mut Reached) -> Rul
 fn check_renamed(signing: &Signing<'_>, host: &Host, after: &Table, reached: &mut Reached) -> RuleResult {
     let Some(mark) = host.mark(signing.before, signing.sight) else { return Ok(()) };
     // Only a connected node knows whether a boot has ended the mark `off`.
-    if mark == Kind::Off && signing.sight != Sight::Current {
+    if mark == Kind::Off && signing.sight != ClusterView::Current {
         return Ok(());
     }
     reached.insert("a marked machine is renamed");

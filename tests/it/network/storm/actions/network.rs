@@ -40,8 +40,8 @@ pub(super) fn wrong_cable(world: &mut World) -> anyhow::Result<bool> {
     Ok(true)
 }
 
-/// Sets a machine's card down and takes its addresses, as a vendor's script does. Its node must restore them.
-pub(super) fn card_down(world: &mut World) -> anyhow::Result<bool> {
+/// Sets a machine's NIC down and takes its addresses, as a vendor's script does. Its node must restore them.
+pub(super) fn nic_down(world: &mut World) -> anyhow::Result<bool> {
     let Some(name) = super::victim(world, Machine::is_healthy) else { return Ok(false) };
     world.note(format!("the NIC of {name} is set down"));
     let host = world.site.machines[&name].host()?.clone();

@@ -1,4 +1,4 @@
-//! Tests whether a card reaches a node. The card has an address only during the test.
+//! Tests whether a NIC reaches a node. The NIC has an address only during the test.
 
 use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 use std::time::Duration;
@@ -14,7 +14,7 @@ use crate::nic::Nic;
 /// How long a node may take to accept a connection.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(1);
 
-/// The network that a card may be in.
+/// The network that a NIC may be in.
 pub(crate) struct PossibleNetwork {
     pub(crate) address: Ipv4Net,
     pub(crate) families: Families,
@@ -42,7 +42,7 @@ impl PossibleNetwork {
             let _ = netlink::set_route(nic.index, &Route::default_via(gateway.into()));
         }
         let is_reached = nodes.any(|node| connect(SocketAddr::new(node, port)).is_ok());
-        // The kernel removes the route with the card's last address.
+        // The kernel removes the route with the NIC's last address.
         let _ = netlink::remove_address(nic.index, address);
         is_reached
     }

@@ -25,21 +25,21 @@ const PARTS: [&str; 3] = ["NetworkDeviceFunctions", "Ports", "NetworkPorts"];
 
 impl<H: Https> Redfish<H> {
     /// Returns the network ports of `system`, each with its link.
-    pub(super) fn cards(&mut self, system: &Value) -> Result<BTreeMap<Mac, Link>, Failure> {
-        let mut cards = BTreeMap::new();
-        add(&mut cards, &self.members(&system["EthernetInterfaces"])?);
+    pub(super) fn nics(&mut self, system: &Value) -> Result<BTreeMap<Mac, Link>, Failure> {
+        let mut nics = BTreeMap::new();
+        add(&mut nics, &self.members(&system["EthernetInterfaces"])?);
         // The adapters of a shared chassis belong to several machines.
         let chassis =
-            links(&system["Links"]["Chassis"]).next().filter(|_| cards.is_empty() && self.id.is_none());
+            links(&system["Links"]["Chassis"]).next().filter(|_| nics.is_empty() && self.id.is_none());
         if let Some(chassis) = chassis {
             let chassis = self.get(chassis)?.success("describe the chassis")?.body;
             for adapter in self.members(&chassis["NetworkAdapters"])? {
                 for part in PARTS {
-                    add(&mut cards, &self.members(&adapter[part])?);
+                    add(&mut nics, &self.members(&adapter[part])?);
                 }
             }
         }
-        Ok(cards)
+        Ok(nics)
     }
 
     /// Reads the members of the collection that `reference` links to. One that does not exist is empty.
@@ -55,13 +55,13 @@ impl<H: Https> Redfish<H> {
     }
 }
 
-fn add(cards: &mut BTreeMap<Mac, Link>, resources: &[Value]) {
+fn add(nics: &mut BTreeMap<Mac, Link>, resources: &[Value]) {
     // A host interface is the USB link between the machine and its BMC.
     for resource in resources.iter().filter(|resource| link(&resource["Links"]["HostInterface"]).is_none()) {
         let mut addresses =
             ADDRESSES.iter().filter_map(|place| resource.pointer(place)?.as_str()?.parse().ok());
         if let Some(mac) = addresses.find(|mac: &Mac| mac.is_unicast()) {
-            let known = cards.entry(mac).or_insert(Link::Unknown);
+            let known = nics.entry(mac).or_insert(Link::Unknown);
             *known = link_of(resource).max(*known);
         }
     }

@@ -12,16 +12,16 @@ use super::target::TargetArgs;
 
 /// The marks `off` and `repair`, by the names of their machines in lower case.
 #[derive(Debug, Default)]
-pub(super) struct Excused(BTreeMap<String, Kind>);
+pub(super) struct MarkedMachines(BTreeMap<String, Kind>);
 
-impl<'a> FromIterator<(&'a str, Kind)> for Excused {
+impl<'a> FromIterator<(&'a str, Kind)> for MarkedMachines {
     fn from_iter<I: IntoIterator<Item = (&'a str, Kind)>>(marks: I) -> Self {
         let excusing = marks.into_iter().filter(|(_, kind)| *kind != Kind::On);
         Self(excusing.map(|(name, kind)| (name.to_ascii_lowercase(), kind)).collect())
     }
 }
 
-impl Excused {
+impl MarkedMachines {
     /// Takes the marks from a node's description of the machines.
     pub(super) fn among(fleet: &[Machine]) -> Self {
         fleet
@@ -83,20 +83,20 @@ impl Excused {
 mod tests {
     use super::*;
 
-    fn excused() -> Excused {
+    fn marked_machines() -> MarkedMachines {
         [("N1", Kind::Off), ("n2", Kind::Repair), ("n3", Kind::On)].into_iter().collect()
     }
 
     #[test]
     fn only_the_marks_off_and_repair_excuse_a_machine() {
         let all = ["n1", "N2", "n3", "n4"];
-        assert_eq!(excused().sift(all, "fail"), ["n3", "n4"]);
-        assert_eq!(excused().in_repair().sift(all, "fail"), ["n1", "n3", "n4"]);
+        assert_eq!(marked_machines().sift(all, "fail"), ["n3", "n4"]);
+        assert_eq!(marked_machines().in_repair().sift(all, "fail"), ["n1", "n3", "n4"]);
     }
 
     #[test]
     fn a_command_for_marked_machines_alone_excuses_none() {
-        assert!(!excused().unless_all(["n1", "n2"]).contains("n2"));
-        assert!(excused().unless_all(["n2", "n4"]).contains("n2"));
+        assert!(!marked_machines().unless_all(["n1", "n2"]).contains("n2"));
+        assert!(marked_machines().unless_all(["n2", "n4"]).contains("n2"));
     }
 }

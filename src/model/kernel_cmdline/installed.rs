@@ -1,4 +1,4 @@
-//! Makes the kernel line of an installed machine from the one that it booted with.
+//! Makes the kernel command line of an installed machine from the one that it booted with.
 
 use super::words;
 

@@ -77,8 +77,8 @@ pub fn open(root: &Path, kernel: Kernel) -> anyhow::Result<SharedImage> {
 pub struct NetworkWarnings {
     /// The image starts a firewall that would block the node's ports.
     pub firewall: Option<String>,
-    /// The image has settings for network cards, and these settings have no effect.
-    pub ignored_cards: Option<String>,
+    /// The image has settings for NICs, and these settings have no effect.
+    pub ignored_nics: Option<String>,
 }
 
 /// Examines the image whose squashfs is the file `root`, for a node with these `ports`.
@@ -91,7 +91,7 @@ pub fn network_warnings(root: &Path, ports: Ports) -> anyhow::Result<NetworkWarn
     let system = System { ports, ..System::default() };
     let root = Root::with_own_run(directory.path())?;
     let plan = plan::plan(&system, &root, &Backup::default());
-    Ok(NetworkWarnings { firewall: plan.firewall.map(blocked_by), ignored_cards: plan.ignored_cards })
+    Ok(NetworkWarnings { firewall: plan.firewall.map(blocked_by), ignored_nics: plan.ignored_nics })
 }
 
 /// Whether the image whose squashfs is the file `root` has a program, by path or by name.
@@ -149,7 +149,7 @@ impl Image for Unpacked {
         let mut plan = plan::plan(system, &root, &Backup::default());
         let notes = std::mem::take(&mut plan.notes);
         let firewall = plan.firewall.map(|name| ("agent.open-ports".to_owned(), blocked_by(name)));
-        let ignored_cards = plan.ignored_cards.take().map(|why| ("network".to_owned(), why));
+        let ignored_nics = plan.ignored_nics.take().map(|why| ("network".to_owned(), why));
         let of_containers = containers::notes(&plan.stores, &self.excerpt);
         let (planned, problems) = plan::contents(plan);
         let split = |problem: String| match problem.split_once(": ") {
@@ -166,7 +166,7 @@ impl Image for Unpacked {
         let trial =
             ConfiguredImage { system, image: self, root: &root, planned: planned.into_iter().collect() };
         verdict.notes.extend(firewall);
-        verdict.notes.extend(ignored_cards);
+        verdict.notes.extend(ignored_nics);
         verdict.notes.extend(of_containers);
         trial.modules(&mut verdict);
         trial.mounts(&mut verdict);

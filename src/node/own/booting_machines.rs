@@ -11,14 +11,14 @@ const STILL_WAITS: Duration = Duration::from_secs(600);
 
 /// The machines whose firmware still needs a server.
 #[derive(Debug, Default, PartialEq, Eq)]
-pub(super) struct Demand {
+pub(super) struct BootingMachines {
     /// Those without a kernel. They may still go to a new server.
     pub(super) waiting: usize,
     /// Those without a first stage, the waiting ones included.
     pub(super) loading: usize,
 }
 
-impl Demand {
+impl BootingMachines {
     pub(super) fn of<'a>(states: impl IntoIterator<Item = &'a KnownState>) -> Self {
         let mut demand = Self::default();
         for known in states.into_iter().filter(|known| known.age < STILL_WAITS) {
@@ -45,10 +45,10 @@ mod tests {
 
     #[test]
     fn only_machines_that_recently_asked_for_a_kernel_wait() {
-        let demand = |stage, age| Demand::of(&machines(9, stage, age));
-        assert_eq!(demand(BootStage::Script, Duration::ZERO), Demand { waiting: 9, loading: 9 });
-        assert_eq!(demand(BootStage::Kernel, Duration::ZERO), Demand { waiting: 0, loading: 9 });
-        assert_eq!(demand(BootStage::FirstStage, Duration::ZERO), Demand::default());
-        assert_eq!(demand(BootStage::Script, STILL_WAITS), Demand::default());
+        let demand = |stage, age| BootingMachines::of(&machines(9, stage, age));
+        assert_eq!(demand(BootStage::Script, Duration::ZERO), BootingMachines { waiting: 9, loading: 9 });
+        assert_eq!(demand(BootStage::Kernel, Duration::ZERO), BootingMachines { waiting: 0, loading: 9 });
+        assert_eq!(demand(BootStage::FirstStage, Duration::ZERO), BootingMachines::default());
+        assert_eq!(demand(BootStage::Script, STILL_WAITS), BootingMachines::default());
     }
 }

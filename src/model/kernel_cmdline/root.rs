@@ -1,4 +1,4 @@
-//! Options for the root on the kernel line.
+//! Options for the root on the kernel command line.
 
 use std::str::FromStr;
 

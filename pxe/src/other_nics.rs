@@ -1,8 +1,8 @@
-//! Receives the requests for a service's address that arrive on another network card.
+//! Receives the requests for a service's address that arrive on another NIC.
 //!
-//! Linux answers ARP for an address on every card of the same switch, and a client keeps one of the answers. A socket that
-//! is bound to one card misses what the client then sends to another. So the service gets one more socket on each such
-//! card. It is bound to the service's address, so it receives no broadcasts and nothing for the card's own address.
+//! Linux answers ARP for an address on every NIC of the same switch, and a client keeps one of the answers. A socket that
+//! is bound to one NIC misses what the client then sends to another. So the service gets one more socket on each such
+//! NIC. It is bound to the service's address, so it receives no broadcasts and nothing for the NIC's own address.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::future::{pending, poll_fn};
@@ -23,29 +23,29 @@ use crate::dhcp::interface::ipv4_of;
 use crate::link_changes::{LinkChanges, rest_for};
 use crate::netlink::{self, Address};
 
-/// Most further sockets for one port. A server has up to eight cards, but may have hundreds of interfaces of containers.
+/// Most further sockets for one port. A server has up to eight NICs, but may have hundreds of interfaces of containers.
 const MAX_SOCKETS: usize = 16;
 
-/// The further cards on which a service receives the requests for its address.
+/// The further NICs on which a service receives the requests for its address.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 #[non_exhaustive]
-pub enum OtherCards {
+pub enum OtherNics {
     /// None.
     #[default]
     Ignored,
     /// Those with an address in the same subnet.
     SameSubnet,
-    /// Also those without an address. No other program can then serve the same port on all addresses of such a card.
+    /// Also those without an address. No other program can then serve the same port on all addresses of such a NIC.
     SameSubnetOrUnused,
 }
 
-/// A card's name, and the address that is served on it.
+/// A NIC's name, and the address that is served on it.
 type Place = (String, Ipv4Addr);
 
-/// The further sockets for one port. They follow the cards and their addresses.
+/// The further sockets for one port. They follow the NICs and their addresses.
 #[derive(Debug, Default)]
-pub(crate) struct CardSockets {
-    cards: OtherCards,
+pub(crate) struct NicSockets {
+    nics: OtherNics,
     interface: String,
     port: u16,
     changes: Option<LinkChanges>,
@@ -56,14 +56,14 @@ pub(crate) struct CardSockets {
     sockets: BTreeMap<Place, Option<UdpSocket>>,
 }
 
-impl CardSockets {
-    /// Opens the sockets that complement `main`. There are none unless that is bound to a card.
-    pub(crate) fn beside(main: &UdpSocket, cards: OtherCards) -> io::Result<Self> {
-        let Some(device) = SockRef::from(main).device()?.filter(|_| cards != OtherCards::Ignored) else {
+impl NicSockets {
+    /// Opens the sockets that complement `main`. There are none unless that is bound to a NIC.
+    pub(crate) fn beside(main: &UdpSocket, nics: OtherNics) -> io::Result<Self> {
+        let Some(device) = SockRef::from(main).device()?.filter(|_| nics != OtherNics::Ignored) else {
             return Ok(Self::default());
         };
         let mut sockets = Self {
-            cards,
+            nics,
             interface: String::from_utf8_lossy(&device).into_owned(),
             port: main.local_addr()?.port(),
             changes: Some(LinkChanges::open()?),
@@ -109,7 +109,7 @@ impl CardSockets {
         let is_interface =
             |entry: &&InterfaceAddress| entry.address.is_some_and(|address| address.as_link_addr().is_some());
         self.rest = rest_for(entries.iter().filter(is_interface).count());
-        let wanted = places(&entries, &addresses, &self.interface, self.cards);
+        let wanted = places(&entries, &addresses, &self.interface, self.nics);
         self.sockets.retain(|place, _| wanted.contains(place));
         for place in wanted {
             let port = self.port;
@@ -118,10 +118,10 @@ impl CardSockets {
     }
 }
 
-fn open((card, address): &Place, port: u16) -> Option<UdpSocket> {
-    let socket = bind::udp(SocketAddrV4::new(*address, port).into(), Some(card));
+fn open((nic, address): &Place, port: u16) -> Option<UdpSocket> {
+    let socket = bind::udp(SocketAddrV4::new(*address, port).into(), Some(nic));
     if let Err(error) = &socket {
-        tracing::warn!("if {card} is on the same switch, requests that arrive there get no answer: {error}");
+        tracing::warn!("if {nic} is on the same switch, requests that arrive there get no answer: {error}");
     }
     socket.ok()
 }
@@ -131,23 +131,23 @@ fn places(
     entries: &[InterfaceAddress],
     addresses: &[Address],
     interface: &str,
-    cards: OtherCards,
+    nics: OtherNics,
 ) -> BTreeSet<Place> {
-    let addresses_of = |card: &InterfaceAddress| -> Vec<Ipv4Net> {
-        let index = card.address.and_then(|address| u32::try_from(address.as_link_addr()?.ifindex()).ok());
+    let addresses_of = |nic: &InterfaceAddress| -> Vec<Ipv4Net> {
+        let index = nic.address.and_then(|address| u32::try_from(address.as_link_addr()?.ifindex()).ok());
         index.into_iter().flat_map(|index| ipv4_of(addresses, index)).collect()
     };
     let own: Vec<Ipv4Net> =
         entries.iter().filter(|entry| entry.interface_name == interface).flat_map(addresses_of).collect();
     let mut near = Vec::new();
     let mut unused = Vec::new();
-    for card in entries.iter().filter(|entry| entry.interface_name != interface && answers_arp(entry)) {
-        let others = addresses_of(card);
+    for nic in entries.iter().filter(|entry| entry.interface_name != interface && answers_arp(entry)) {
+        let others = addresses_of(nic);
         for address in &own {
-            let place = (card.interface_name.clone(), address.addr());
+            let place = (nic.interface_name.clone(), address.addr());
             if others.iter().any(|other| address.contains(&other.addr())) {
                 near.push(place);
-            } else if others.is_empty() && cards == OtherCards::SameSubnetOrUnused {
+            } else if others.is_empty() && nics == OtherNics::SameSubnetOrUnused {
                 unused.push(place);
             }
         }

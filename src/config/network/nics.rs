@@ -1,4 +1,4 @@
-//! The names of cards, and the cards of entries that do not resolve. Does no I/O.
+//! The names of NICs, and the NICs of entries that do not resolve. Does no I/O.
 
 use std::collections::{BTreeMap, HashSet};
 
@@ -30,7 +30,7 @@ pub fn renamed(links: &Links, renames: &Renames) -> Links {
         if let Some(new) = renames.get(name) {
             result.insert(new.clone(), link);
         } else {
-            // This link may be a card that is gone, and whose name another card has taken.
+            // This link may be a NIC that is gone, and whose name another NIC has taken.
             result.entry(name.clone()).or_insert(link);
         }
     }
@@ -48,7 +48,7 @@ fn possible(mut renames: Renames, observed: &Observed) -> (Renames, Renames) {
     }
 }
 
-/// Gives the cards of entries with `rename` the names of these entries. Returns the names that are taken.
+/// Gives the NICs of entries with `rename` the names of these entries. Returns the names that are taken.
 pub fn name_by_entries(links: &mut Links, wanted: &Interfaces, observed: &Observed) -> Vec<Mistake> {
     let mut renames = Renames::new();
     for (name, link) in links.iter() {
@@ -59,17 +59,17 @@ pub fn name_by_entries(links: &mut Links, wanted: &Interfaces, observed: &Observ
     }
     let (renames, refused) = possible(renames, observed);
     *links = renamed(links, &renames);
-    let mistake = |(card, name)| Mistake {
+    let mistake = |(nic, name)| Mistake {
         name,
         why: format!(
-            "another interface has this name, so the NIC stays {card}: choose another name, or reboot if an earlier \
+            "another interface has this name, so the NIC stays {nic}: choose another name, or reboot if an earlier \
              configuration gave it away"
         ),
     };
     refused.into_iter().map(mistake).collect()
 }
 
-/// Returns the renames that give the cards of `links` their names there, and those that are not possible.
+/// Returns the renames that give the NICs of `links` their names there, and those that are not possible.
 pub fn misnamed(links: &Links, observed: &Observed) -> (Renames, Renames) {
     let mut renames = Renames::new();
     for (name, seen) in observed.locate(links) {
@@ -80,19 +80,19 @@ pub fn misnamed(links: &Links, observed: &Observed) -> (Renames, Renames) {
     possible(renames, observed)
 }
 
-/// Returns the new names that `next` has for the cards of `links`.
+/// Returns the new names that `next` has for the NICs of `links`.
 pub fn between(links: &Links, next: &Links) -> Renames {
     let mut renames = Renames::new();
-    for (name, link) in links.iter().filter(|(_, link)| link.card.is_some()) {
-        let has_card = |name: &&String| next.get(*name).is_some_and(|it| it.card == link.card);
-        // Two cards may have one address, so the old name comes first.
-        let new = std::iter::once(name).chain(next.keys()).find(has_card);
+    for (name, link) in links.iter().filter(|(_, link)| link.nic.is_some()) {
+        let has_nic = |name: &&String| next.get(*name).is_some_and(|it| it.nic == link.nic);
+        // Two NICs may have one address, so the old name comes first.
+        let new = std::iter::once(name).chain(next.keys()).find(has_nic);
         renames.extend(new.filter(|new| *new != name).map(|new| (name.clone(), new.clone())));
     }
     renames
 }
 
-/// Returns the steps for `renames`. A card whose name another one needs makes way first.
+/// Returns the steps for `renames`. A NIC whose name another one needs makes way first.
 pub fn rename_steps(renames: &Renames) -> Vec<Step> {
     let mut first = Vec::new();
     let mut then = Vec::new();
@@ -108,7 +108,7 @@ pub fn rename_steps(renames: &Renames) -> Vec<Step> {
     [first, then].concat()
 }
 
-/// Copies the interfaces of entries with `mistakes` from `old` to `next`, with all that is stacked on their cards.
+/// Copies the interfaces of entries with `mistakes` from `old` to `next`, with all that is stacked on their NICs.
 pub fn keep_unresolved(old: &Links, next: &mut Links, mistakes: &[Mistake]) {
     for Mistake { name: entry, .. } in mistakes {
         let own = old.iter().filter(|(_, link)| link.entry.as_ref() == Some(entry));
@@ -117,7 +117,7 @@ pub fn keep_unresolved(old: &Links, next: &mut Links, mistakes: &[Mistake]) {
         let entries: HashSet<&String> =
             kept.iter().filter_map(|name| old.get(name)?.entry.as_ref()).collect();
         let mut claims = replaced.iter().filter_map(|name| next.get(name)?.entry.as_ref());
-        // The configuration has given one of these cards to another entry.
+        // The configuration has given one of these NICs to another entry.
         if claims.any(|entry| !entries.contains(entry)) {
             continue;
         }
@@ -136,8 +136,8 @@ mod tests {
     use crate::network::observed::Seen;
     use crate::network::resolve::resolve;
 
-    /// Resolves `text` on a machine that boots over eth0, and on which `pci:0000:0N:00.0` is one of these `cards`.
-    fn plan(text: &str, cards: &[&str]) -> (Links, Vec<Mistake>) {
+    /// Resolves `text` on a machine that boots over eth0, and on which `pci:0000:0N:00.0` is one of these `nics`.
+    fn plan(text: &str, nics: &[&str]) -> (Links, Vec<Mistake>) {
         let base = Base {
             mtu: None,
             families: model::families::Families::Ipv4,
@@ -148,13 +148,13 @@ mod tests {
             gateway: None,
             routes: [].into(),
         };
-        let find = |card: &str| {
-            let number: usize = card.get(9..11).map_or(99, |bus| bus.parse().unwrap());
-            cards.get(number).map(|name| (*name).to_owned()).ok_or_else(|| "no such NIC".to_owned())
+        let find = |nic: &str| {
+            let number: usize = nic.get(9..11).map_or(99, |bus| bus.parse().unwrap());
+            nics.get(number).map(|name| (*name).to_owned()).ok_or_else(|| "no such NIC".to_owned())
         };
         let wanted = toml::from_str(text).unwrap();
         let (mut links, mut mistakes) = resolve(&wanted, &base, find);
-        let interfaces = cards.iter().map(|name| Seen { name: (*name).to_owned(), ..Seen::default() });
+        let interfaces = nics.iter().map(|name| Seen { name: (*name).to_owned(), ..Seen::default() });
         let observed = Observed { interfaces: interfaces.collect(), ..Observed::default() };
         mistakes.extend(name_by_entries(&mut links, &wanted, &observed));
         (links, mistakes)

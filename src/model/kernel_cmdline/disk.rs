@@ -1,4 +1,4 @@
-//! Options for disks on the kernel line.
+//! Options for disks on the kernel command line.
 
 use fabric::trust::Arch;
 
@@ -84,7 +84,7 @@ mod tests {
 
     #[test]
     fn two_disks_are_refused() {
-        let check = crate::kernel_line::check;
+        let check = crate::kernel_cmdline::check;
         let error = check("bootfabric.disk=serial:A bootfabric.disk=serial:B").unwrap_err();
         assert!(error.contains("two disks"), "{error}");
         assert_eq!(check("bootfabric.disk=serial:A bootfabric.disk=serial:A"), Ok(()));

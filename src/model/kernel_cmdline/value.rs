@@ -1,4 +1,4 @@
-//! Values on the kernel line, parsed and checked.
+//! Values on the kernel command line, parsed and checked.
 
 use std::net::Ipv4Addr;
 
@@ -26,7 +26,7 @@ pub enum ValueError {
     /// Not a router's address.
     #[error("the IPv4 address of a router is expected, as in 10.77.0.1, or 0.0.0.0 for none")]
     Gateway,
-    /// Not a hardware address.
+    /// Not a MAC address.
     #[error("an Ethernet address is expected, as in 52:54:00:12:34:56")]
     Mac,
     /// Not a list of addresses.
@@ -111,12 +111,12 @@ pub fn address(text: &str) -> Result<Ipv4Net, ValueError> {
     if usable { Ok(net) } else { Err(ValueError::Address) }
 }
 
-/// Parses the hardware address of a machine, in all usual spellings, such as the hyphens of iPXE's `hexhyp`.
+/// Parses the MAC address of a machine, in all usual spellings, such as the hyphens of iPXE's `hexhyp`.
 pub(crate) fn mac(text: &str) -> Result<Mac, ValueError> {
     text.parse().ok().filter(|mac: &Mac| mac.is_unicast()).ok_or(ValueError::Mac)
 }
 
-/// Returns the default name of a node: `node-` and the digits of its hardware address.
+/// Returns the default name of a node: `node-` and the digits of its MAC address.
 pub fn default_name(mac: Mac) -> String {
     format!("node-{}", hex::encode(mac.0))
 }
@@ -167,9 +167,9 @@ mod tests {
 
     #[test]
     fn hardware_addresses_name_their_node() {
-        let card = mac("52:54:00:12:34:ab").unwrap();
-        assert_eq!(default_name(card), "node-5254001234ab");
-        assert_eq!(mac("52-54-00-12-34-AB"), Ok(card));
+        let nic = mac("52:54:00:12:34:ab").unwrap();
+        assert_eq!(default_name(nic), "node-5254001234ab");
+        assert_eq!(mac("52-54-00-12-34-AB"), Ok(nic));
         for text in [
             "",
             "52:54:00:12:34",

@@ -1,4 +1,4 @@
-//! Finds the network card and the protocol that UEFI firmware booted over, in the device path of its boot option.
+//! Finds the NIC and the protocol that UEFI firmware booted over, in the device path of its boot option.
 
 use std::fs;
 use std::path::PathBuf;
@@ -14,9 +14,9 @@ pub(super) const MAC_NODE: [u8; 2] = [3, 11];
 const IPV6_NODE: [u8; 2] = [3, 13];
 
 impl Variables {
-    /// Returns the address of the card that the firmware booted over, if its boot option names one.
-    pub fn boot_card(&self) -> Option<Mac> {
-        card_of(&self.boot_option()?)
+    /// Returns the address of the NIC that the firmware booted over, if its boot option names one.
+    pub fn boot_nic(&self) -> Option<Mac> {
+        nic_of(&self.boot_option()?)
     }
 
     /// Whether the firmware's boot option is one for PXE or HTTP boot over IPv6.
@@ -48,8 +48,8 @@ impl Variables {
     }
 }
 
-fn card_of(option: &[u8]) -> Option<Mac> {
-    // Some firmware has one option for all cards, with an address of zeros.
+fn nic_of(option: &[u8]) -> Option<Mac> {
+    // Some firmware has one option for all NICs, with an address of zeros.
     Some(Mac(*node_of(option, MAC_NODE)?.get(4..)?.first_chunk()?)).filter(|mac| mac.0 != [0; 6])
 }
 
@@ -83,15 +83,15 @@ mod tests {
     #[test]
     fn only_a_network_boot_names_a_card() {
         let pci = [1, 1, 6, 0, 0, 2];
-        let card = |mac: [u8; 6]| [&[3, 11, 37, 0][..], &mac, &[0; 27]].concat();
-        let network = option(&[&pci, &card([2, 0, 0, 0, 0, 9])]);
-        assert_eq!(card_of(&network), Some(Mac([2, 0, 0, 0, 0, 9])));
+        let nic = |mac: [u8; 6]| [&[3, 11, 37, 0][..], &mac, &[0; 27]].concat();
+        let network = option(&[&pci, &nic([2, 0, 0, 0, 0, 9])]);
+        assert_eq!(nic_of(&network), Some(Mac([2, 0, 0, 0, 0, 9])));
         assert_eq!(node_of(&network, IPV6_NODE), None);
         let ipv6 = [&[3, 13, 60, 0][..], &[0; 56]].concat();
-        assert_eq!(node_of(&option(&[&pci, &card([2; 6]), &ipv6]), IPV6_NODE), Some(&ipv6[..]));
-        assert_eq!(card_of(&option(&[&pci])), None);
-        assert_eq!(card_of(&option(&[&pci, &card([0; 6])])), None);
-        assert_eq!(card_of(&option(&[&[1, 1, 0, 0]])), None);
-        assert!((0..network.len()).all(|end| card_of(&network[..end]).is_none()));
+        assert_eq!(node_of(&option(&[&pci, &nic([2; 6]), &ipv6]), IPV6_NODE), Some(&ipv6[..]));
+        assert_eq!(nic_of(&option(&[&pci])), None);
+        assert_eq!(nic_of(&option(&[&pci, &nic([0; 6])])), None);
+        assert_eq!(nic_of(&option(&[&[1, 1, 0, 0]])), None);
+        assert!((0..network.len()).all(|end| nic_of(&network[..end]).is_none()));
     }
 }

@@ -1,4 +1,4 @@
-//! The kernel line of a signed image, which is the same for all machines, and what a machine adds to it.
+//! The kernel command line of a signed image, which is the same for all machines, and what a machine adds to it.
 //!
 //! The first stage completes the line and stores it in the state directory: first with the address from DHCP, then
 //! with what the signed data say. Arguments that only a new kernel can get need a kexec.
@@ -92,7 +92,7 @@ pub fn needs_kexec(arguments: &str) -> bool {
         .any(|parameter| own_key(&parameter).is_none_or(|key| !READ_LATE.contains(&key.as_str())))
 }
 
-/// Returns the kernel line of this boot: the completed one, else the kernel's own. `state` is the state directory.
+/// Returns the kernel command line of this boot: the completed one, else the kernel's own. `state` is the state directory.
 ///
 /// # Errors
 /// If neither can be read.
@@ -140,7 +140,7 @@ pub enum NotEnrolled {
         "the keys are enrolled, but Secure Boot is off: switch it on in the firmware's menu or by the BMC"
     )]
     SwitchedOff,
-    /// A card needs a ROM that the keys do not allow.
+    /// A PCI card needs a ROM that the keys do not allow.
     #[error(
         "the keys would stop the ROM of a card: add the hashes on the machine's console to --option-roms"
     )]
@@ -164,7 +164,7 @@ pub enum NotEnrolled {
 impl NotEnrolled {
     const KEY: &str = "bootfabric.not-enrolled";
 
-    /// Returns its word on the kernel line.
+    /// Returns its word on the kernel command line.
     #[must_use]
     pub fn argument(self) -> String {
         let value = serde_json::to_value(self).unwrap_or_default();

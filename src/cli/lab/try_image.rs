@@ -25,7 +25,7 @@ use lab::rehearsal::{
 use lab::sandbox::{Prerequisites, STOPPED, WorkDir};
 use lab::site::Report;
 use lab::topology::Topology;
-use lab::topology::devices::{CardModel, Disk, check_disks};
+use lab::topology::devices::{Disk, NicModel, check_disks};
 use lab::topology::families::Network;
 use lab::topology::needs::{self, Feature};
 use model::foreign::Manifest;
@@ -100,7 +100,7 @@ pub(super) struct Args {
     memory: Option<u32>,
     /// virtio, e1000e or vmxnet3
     #[arg(long, value_name = "MODEL", default_value_t)]
-    card: CardModel,
+    card: NicModel,
     /// Add a disk, like nvme:4G or sata:1G:SERIAL
     #[arg(long = "disk", value_name = "DISK")]
     disks: Vec<Disk>,
@@ -367,7 +367,7 @@ fn check_arm64(args: &Args) -> anyhow::Result<()> {
     ensure!(!args.secure_boot, "Secure Boot is not supported on arm64: leave out --secure-boot");
     ensure!(!args.factory_keys, "Secure Boot is not supported on arm64: leave out --factory-keys");
     ensure!(
-        args.card == CardModel::default(),
+        args.card == NicModel::default(),
         "the firmware for arm64 can boot only from a virtio NIC: leave out --card"
     );
     needs::require(&[Feature::Arm64], image::uki::STUB)

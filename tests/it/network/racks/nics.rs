@@ -1,4 +1,4 @@
-//! Machines with a second card, with a card that resets its link, and with a new card.
+//! Machines with a second NIC, with a NIC that resets its link, and with a new NIC.
 
 use std::net::{Ipv4Addr, UdpSocket};
 use std::time::Duration;
@@ -10,7 +10,7 @@ use testkit::link::{PXE_CLIENT, packet};
 use testkit::racks::{ORIGIN, Site};
 use testkit::{TIMEOUT, eventually};
 
-const SECOND_CARD: &str = "02:00:00:00:ff:01";
+const SECOND_NIC: &str = "02:00:00:00:ff:01";
 const CLIENT: Ipv4Addr = Ipv4Addr::new(10, 77, 0, 253);
 
 fn run(host: &Host, script: &str) -> anyhow::Result<()> {
@@ -19,17 +19,17 @@ fn run(host: &Host, script: &str) -> anyhow::Result<()> {
     Ok(())
 }
 
-/// Plugs in a second card of `node`, and checks the boot services as a client that has kept that card's answer to ARP.
-fn check_second_card(site: &Site, node: &Host, address: Ipv4Addr, setup: &str) -> anyhow::Result<()> {
+/// Plugs in a second NIC of `node`, and checks the boot services as a client that has kept that NIC's answer to ARP.
+fn check_second_nic(site: &Site, node: &Host, address: Ipv4Addr, setup: &str) -> anyhow::Result<()> {
     let port = node.connect(&site.racks.switches[0], "eth1")?;
-    run(node, &format!("ip link set eth1 address {SECOND_CARD} up; {setup}"))?;
+    run(node, &format!("ip link set eth1 address {SECOND_NIC} up; {setup}"))?;
     let client = site.cable(address.octets()[3] % 90 + 10, 0)?;
     run(&client, &format!("ip address add {CLIENT}/24 dev eth0"))?;
     let asks_for_file = packet(1, 3, CLIENT, &PXE_CLIENT);
     let asks_for_options = packet(1, 8, CLIENT, &[]);
     let socket = client.run_in(|| UdpSocket::bind((CLIENT, 68)))??;
     socket.set_read_timeout(Some(Duration::from_millis(500)))?;
-    run(&client, &format!("ip neighbour replace {address} lladdr {SECOND_CARD} dev eth0 nud permanent"))?;
+    run(&client, &format!("ip neighbour replace {address} lladdr {SECOND_NIC} dev eth0 nud permanent"))?;
     for (port, request) in [(4011, asks_for_file), (67, asks_for_options)] {
         eventually(&format!("port {port} answers"), TIMEOUT, || {
             socket.send_to(&request, (address, port)).ok()?;
@@ -51,9 +51,9 @@ fn requests_that_arrive_on_a_second_card_are_answered() -> anyhow::Result<()> {
     let filter =
         |mode: u8| format!("for it in /proc/sys/net/ipv4/conf/*/rp_filter; do echo {mode} >$it; done");
     let with_address = format!("{}; ip address add 10.77.0.252/24 dev eth1 metric 1024", filter(2));
-    check_second_card(&site, &site.origin.0, ORIGIN, &with_address)?;
+    check_second_nic(&site, &site.origin.0, ORIGIN, &with_address)?;
     let machine = site.boot(1, 0)?;
-    check_second_card(&site, &machine.host, machine.address(), &filter(0))
+    check_second_nic(&site, &machine.host, machine.address(), &filter(0))
 }
 
 #[test]
@@ -81,7 +81,7 @@ fn a_correct_mtu_stays_although_spanning_tree_blocks_the_port_after_it() -> anyh
     let host = &machine.host;
     let switch = site.racks.switches[0].namespace();
     switch.ip(&["link", "set", "br0", "type", "bridge", "forward_delay", "1500", "stp_state", "1"])?;
-    // A real card resets its link with the change itself. Here no connection with the new size succeeds until the reset.
+    // A real NIC resets its link with the change itself. Here no connection with the new size succeeds until the reset.
     run(
         host,
         "nft 'table ip reset_ { chain out { type filter hook output priority 0; tcp option maxseg size 8960 drop; }; }'",

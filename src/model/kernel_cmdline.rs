@@ -33,7 +33,7 @@ use value::{ValueError, address, gateway, mac, node_name};
 /// Longest line that is read. x86 kernels accept 2048 bytes, others up to 4096.
 pub const MAX_LINE: usize = 16 * 1024;
 
-/// The start of every kernel line. The image's own arguments follow and take precedence.
+/// The start of every kernel command line. The image's own arguments follow and take precedence.
 ///
 /// `panic`: reboots the machine 30 s after a kernel panic, which includes the death of PID 1: long enough to read the
 /// console. `rootfstype`: by default the kernel unpacks the first stage into a tmpfs, which is limited to half of the
@@ -52,9 +52,9 @@ const HTTP_PORT: u16 = 80;
 /// Default port of the swarm.
 const SWARM_PORT: u16 = 7744;
 
-/// The parsed kernel line.
+/// The parsed kernel command line.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct KernelLine {
+pub struct KernelCmdline {
     /// `bootfabric.release`: the signed release to boot.
     pub release: Option<ObjectId>,
     /// `bootfabric.epoch`: the [epoch](fabric::heads::Heads::epoch) of the signed heads when the machine booted.
@@ -107,7 +107,7 @@ pub struct KernelLine {
     pub init: Option<PathBuf>,
 }
 
-impl Default for KernelLine {
+impl Default for KernelCmdline {
     fn default() -> Self {
         Self {
             release: None,
@@ -139,7 +139,7 @@ impl Default for KernelLine {
     }
 }
 
-impl KernelLine {
+impl KernelCmdline {
     /// Returns the kinds of addresses that the machine has.
     pub fn families(&self) -> Families {
         Families::new(self.ipv6, self.ipv4)
@@ -170,14 +170,14 @@ impl KernelLine {
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Parsed {
     /// The correct values.
-    pub line: KernelLine,
+    pub line: KernelCmdline,
     /// The wrong values.
     pub errors: Vec<LineError>,
     /// Unknown `bootfabric.*` keys.
     pub unknown: Vec<String>,
 }
 
-/// A wrong value on the kernel line.
+/// A wrong value on the kernel command line.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[error("`{key}={value}` on the kernel command line")]
 pub struct LineError {
@@ -289,7 +289,7 @@ pub fn network_arguments(families: Families, peers: &[IpAddr]) -> String {
     }
 }
 
-/// Checks arguments that an operator adds to the kernel line: a mistake would stop every machine that gets it.
+/// Checks arguments that an operator adds to the kernel command line: a mistake would stop every machine that gets it.
 ///
 /// # Errors
 /// Why no other arguments can follow them, or the first wrong value or unknown `bootfabric.*` key.
@@ -316,7 +316,9 @@ pub fn check_values(text: &str) -> Result<(), String> {
     }
     match (errors.first(), unknown.first()) {
         (Some(LineError { key, value, cause }), _) => Err(format!("`{key}={value}`: {cause}")),
-        (None, Some(key)) => Err(format!("`{key}` is unknown: docs/02-images/10-kernel-arguments.md lists all keys")),
+        (None, Some(key)) => {
+            Err(format!("`{key}` is unknown: docs/02-images/10-kernel-arguments.md lists all keys"))
+        }
         (None, None) => Ok(()),
     }
 }

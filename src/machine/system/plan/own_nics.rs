@@ -1,8 +1,8 @@
-//! Finds the image's settings for network cards, which do not apply to the cards that the node configures.
+//! Finds the image's settings for NICs, which do not apply to the NICs that the node configures.
 
 use super::Planner;
 
-/// Patterns of files that administrators write, each with the keys that name a card or change it.
+/// Patterns of files that administrators write, each with the keys that name a NIC or change it.
 const FILES: [(&str, &[&str]); 3] = [
     ("/etc/systemd/network/*.link", &["Name=", "MTUBytes="]),
     ("/etc/netplan/*.yaml", &["set-name:", "mtu:", "routes:"]),
@@ -11,7 +11,7 @@ const FILES: [(&str, &[&str]); 3] = [
 
 impl Planner<'_> {
     /// Notes the files with such settings.
-    pub(super) fn own_cards(&mut self) {
+    pub(super) fn own_nics(&mut self) {
         let mut found = Vec::new();
         for (pattern, keys) in FILES {
             for path in self.matching(pattern) {
@@ -24,7 +24,7 @@ impl Planner<'_> {
             }
         }
         if !found.is_empty() {
-            self.plan.ignored_cards = Some(format!(
+            self.plan.ignored_nics = Some(format!(
                 "the names, MTUs and routes in {} do not apply to the boot NIC, nor to other NICs that the node \
                  configures before udev starts: set them in `network`, where `rename = true` names a NIC",
                 found.join(" and ")
