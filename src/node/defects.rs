@@ -1,4 +1,4 @@
-//! Finds the settings with which a version cannot boot, as far as a store has its root.
+//! Finds the settings that would keep a version from booting. It can only inspect the roots that the store has.
 
 use std::collections::BTreeMap;
 

@@ -1,4 +1,4 @@
-//! Lets the tasks that must look for changes by themselves wake together.
+//! Aligns the timers of the tasks that poll, so that they wake together.
 //!
 //! Each timer of its own wakes an idle node three times, because tokio approaches a deadline in steps.
 

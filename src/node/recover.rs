@@ -28,7 +28,7 @@ use tokio::time::{Instant, sleep, timeout};
 use crate::topic::HOLDERS;
 use crate::transfer::copies::{Copies, Reports, Root};
 use crate::transfer::objects;
-use visitor::Visitor;
+use visitor::TemporaryNode;
 
 /// How long the signed heads or one object may take to arrive.
 const OBJECT_TIMEOUT: Duration = Duration::from_secs(30);
@@ -52,7 +52,7 @@ pub async fn download(
     bars: Bars<'_>,
 ) -> anyhow::Result<()> {
     let fabric = Fabric::of(store.clone(), operator.trust_root())?;
-    let visitor = Visitor::join(&fabric, operator, peer).await?;
+    let visitor = TemporaryNode::join(&fabric, operator, peer).await?;
     let mut heads = Download { visitor: &visitor, store, trust_root: fabric.trust_root, bars }.run().await;
     // The next `up` then finds the fabric too.
     let members = visitor.swarm.members();
@@ -69,7 +69,7 @@ pub async fn download(
 }
 
 struct Download<'a> {
-    visitor: &'a Visitor,
+    visitor: &'a TemporaryNode,
     store: &'a Store,
     trust_root: TrustRoot,
     bars: Bars<'a>,

@@ -51,7 +51,7 @@ const STORE: &str = "store";
 const POLL: Duration = Duration::from_millis(100);
 /// Pause before a child starts again, and before the server offers the kernel another socket.
 const PAUSE: Duration = Duration::from_millis(20);
-/// The same after repeated failures.
+/// Pause before a restart after repeated failures.
 const LONGEST_PAUSE: Duration = Duration::from_secs(1);
 /// The control group of PID 1. Stopping the agent's service does not kill what is in it.
 const INIT_SCOPE: &str = "/sys/fs/cgroup/init.scope/cgroup.procs";

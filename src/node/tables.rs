@@ -11,7 +11,7 @@ mod table;
 mod topics;
 mod view;
 
-pub(crate) use self::news::News;
+pub(crate) use self::news::RecordSubscription;
 pub(crate) use self::table::RecordTable;
 pub(crate) use self::topics::{Contents, RawTopic, Topic, Topics};
 pub(crate) use self::view::SwarmView;

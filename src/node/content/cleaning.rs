@@ -1,4 +1,4 @@
-//! Gathers the facts about the releases in a node's store, and deletes those that the [`plan`] gives up.
+//! Garbage collection of a node's store: describes its releases to the [`plan`], and deletes those that the plan drops.
 
 use std::collections::{BTreeMap, BTreeSet, HashSet};
 
@@ -13,7 +13,7 @@ use operator::store_plan::{Build, Own, ReleaseFacts, Role, Room, Standing, Store
 
 use crate::subjects::{KnownRelease, Options, ReleaseMap, Shared};
 
-/// Returns the facts of a node that runs `own`, with nothing to judge. The room of a disk is not measured.
+/// Returns the collector's input for a node that runs `own`, without releases and without measuring the disk.
 pub(crate) fn node_facts(options: &Options, own: Option<&KnownRelease>) -> StoreFacts {
     let role = if options.role.is_operator() {
         Role::Operator
@@ -25,8 +25,8 @@ pub(crate) fn node_facts(options: &Options, own: Option<&KnownRelease>) -> Store
     StoreFacts::new(role, own.map(|own| Own { release: own.id, root: own.release.root.blob }))
 }
 
-/// One cleaning of a store.
-pub(super) struct Cleaning {
+/// One garbage collection of a store.
+pub(super) struct GcRun {
     pub(super) store: Store,
     pub(super) swarm: SwarmHandle,
     pub(super) trust_root: TrustRoot,
@@ -34,18 +34,18 @@ pub(super) struct Cleaning {
     pub(super) own: Shared<KnownRelease>,
     /// The releases that machines boot, or still download.
     pub(super) wanted: BTreeSet<ObjectId>,
-    /// Those of them that have arrived, and this node's own.
+    /// The `wanted` releases that have arrived, and this node's own.
     pub(super) known: ReleaseMap,
 }
 
-/// What a cleaning has deleted.
+/// What a garbage collection has deleted.
 #[derive(Default)]
 pub(super) struct Deleted {
     pub(super) releases: Vec<ObjectId>,
     pub(super) blobs: Vec<BlobId>,
 }
 
-impl Cleaning {
+impl GcRun {
     /// Completes the `facts` of the node, and carries out plans until nothing is left to delete. Blocks.
     pub(super) fn run(&self, mut facts: StoreFacts, deleted: &mut Deleted) -> anyhow::Result<()> {
         facts.releases = self.releases(facts.role)?;
@@ -62,7 +62,7 @@ impl Cleaning {
         }
     }
 
-    /// Deletes releases, and on a machine all other garbage too. Returns the number of bytes.
+    /// Deletes releases, and on a machine all other garbage too. Returns the number of bytes freed.
     fn delete(&self, role: Role, releases: &[ObjectId], deleted: &mut Deleted) -> anyhow::Result<u64> {
         if role == Role::Operator {
             let heads = self.swarm.heads(Heads::clone);
@@ -112,7 +112,8 @@ impl Cleaning {
     /// Whether the head of the version is withdrawn. A head that names the build otherwise may just have arrived.
     fn is_removed(&self, id: ObjectId, release: &Release) -> bool {
         let name = Head::version(&release.name, &release.version, release.arch);
-        self.swarm.heads(|heads| heads.is_withdrawn(&name) && builds::releases(heads).all(|it| it != id))
+        self.swarm
+            .heads(|heads| heads.is_withdrawn(&name) && builds::releases(heads).all(|signed| signed != id))
     }
 
     fn room(&self) -> anyhow::Result<Room> {
@@ -131,10 +132,12 @@ impl Cleaning {
         Ok(room)
     }
 
-    /// Returns how much the store lacks of all boot blobs in use, and of the roots that this machine may run.
+    /// Returns the bytes still to download: of all boot blobs in use, and of the roots that this machine may run.
     fn missing_bytes(&self) -> u64 {
         let releases = || self.known.values().map(|known| &known.release);
-        let roots = releases().filter(|it| is_same_image(it, &self.own.release)).map(|it| &it.root);
+        let roots = releases()
+            .filter(|release| is_same_image(release, &self.own.release))
+            .map(|release| &release.root);
         let mut missing = BTreeMap::new();
         for part in releases().flat_map(Release::boot_blobs).chain(roots) {
             let held = self.store.blob(&part.blob).map_or(0, |blob| blob.held_bytes());

@@ -24,7 +24,7 @@ use tokio::time::{sleep, timeout};
 
 use super::holders::Holders;
 use crate::subjects::{self, KnownRelease, Member, NotAdmitted, Reader, Releases, Shared};
-use crate::transfer::distant::{Distant, Received};
+use crate::transfer::distant::{DistantFetcher, Received};
 use crate::transfer::objects;
 
 /// Timeout until the first neighbour is connected.
@@ -97,7 +97,7 @@ pub(crate) struct Fetcher {
     pub(crate) role: subjects::Role,
     pub(crate) swarm: SwarmHandle,
     pub(crate) exchange: ExchangeHandle,
-    pub(crate) distant: Distant,
+    pub(crate) distant: DistantFetcher,
     pub(crate) holders: Holders,
     pub(crate) events: Events,
     pub(crate) root_reports: broadcast::Sender<RootReport>,

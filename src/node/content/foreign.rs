@@ -1,4 +1,4 @@
-//! Reads the lists of files of foreign images.
+//! Reads the file lists of foreign images: third-party images, such as installers.
 //!
 //! Every node knows them. The [keepers](super::replicas) and the operators' computers store the files themselves, and the
 //! other nodes [relay](super::relay) them.

@@ -94,8 +94,8 @@ impl Contents for FileHolders {
 impl FileHolders {
     /// Returns the nodes that say that they have the file whose name has this `hash`.
     pub(crate) fn of(&self, hash: Hash) -> BTreeSet<NodeId> {
-        let records = self.0.iter().filter(|it| it.key == hash.as_bytes() && it.value == HELD);
-        records.map(|it| it.author).collect()
+        let records = self.0.iter().filter(|record| record.key == hash.as_bytes() && record.value == HELD);
+        records.map(|record| record.author).collect()
     }
 }
 
@@ -103,10 +103,10 @@ impl FileHolders {
 pub(crate) async fn announce(topic: &RawTopic, node: NodeId, held: &BTreeSet<Hash>) {
     let held: BTreeSet<Vec<u8>> = held.iter().map(|hash| hash.as_bytes().to_vec()).collect();
     let mut own = topic.records().await;
-    own.retain(|it| it.author == node && it.value == HELD);
+    own.retain(|record| record.author == node && record.value == HELD);
     // The swarm renews only the records that this process has written. Those of an earlier process are written again
     // before they expire.
-    own.retain(|it| it.age < MAX_AGE * 2 / 3 || !held.contains(&it.key));
+    own.retain(|record| record.age < MAX_AGE * 2 / 3 || !held.contains(&record.key));
     let announced = own.into_iter().map(|record| record.key).collect();
     let record = |key: &Vec<u8>| {
         let (value, lifetime) =

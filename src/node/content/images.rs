@@ -20,7 +20,7 @@ use tokio::sync::Mutex;
 use tokio::time::sleep;
 
 use super::choice::Catalog;
-use super::cleaning::{Cleaning, Deleted, node_facts};
+use super::cleaning::{Deleted, GcRun, node_facts};
 use super::fetch::{Fetcher, NoMemory, lacks_room};
 use super::replicas::rules::is_awaited;
 use crate::subjects::{
@@ -241,7 +241,7 @@ impl Images {
         let facts = node_facts(&self.options, Some(&own));
         let mut known = known.clone();
         known.insert(own.id, own.clone());
-        let cleaning = Cleaning {
+        let cleaning = GcRun {
             store,
             swarm: self.fetcher.swarm.clone(),
             trust_root: self.options.trust_root,

@@ -1,4 +1,4 @@
-//! The records that say which [orders](model::foreign::once) to boot once still count.
+//! The replicated records that say which [one-time boots](model::foreign::once) are still pending.
 
 pub(crate) mod absence;
 

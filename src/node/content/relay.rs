@@ -10,8 +10,8 @@ use tokio::io::{AsyncWrite, AsyncWriteExt};
 
 use super::holders::Holders;
 use crate::subjects::ForeignImage;
-use crate::transfer::direct::Direct;
-use crate::transfer::distant::{Distant, RUN};
+use crate::transfer::direct::DirectDownloader;
+use crate::transfer::distant::{DistantFetcher, RUN};
 
 /// Timeout without data. Clients give up after about as long.
 const STALL: Duration = Duration::from_secs(30);
@@ -21,7 +21,7 @@ const RETRY: Duration = Duration::from_millis(500);
 /// Cheap to clone.
 #[derive(Clone)]
 pub(crate) struct Relay {
-    pub(crate) distant: Distant,
+    pub(crate) distant: DistantFetcher,
     pub(crate) holders: Holders,
 }
 
@@ -37,7 +37,7 @@ impl Relay {
         out: &mut (impl AsyncWrite + Unpin),
     ) -> anyhow::Result<()> {
         let index = &image.index;
-        let mut direct = Direct::default();
+        let mut direct = DirectDownloader::default();
         let mut asked = HashSet::new();
         let mut progressed = Instant::now();
         direct.set(self.services(image));

@@ -1,7 +1,8 @@
 //! Downloads the roots that this node keeps for other machines, and frees their memory when enough others have them.
 //!
 //! That way an image which few machines run does not disappear with them. The files of a foreign image are such a root.
-//! [`rules`] gives this node's duty, and the [plan](operator::store_plan) decides. [`Keeper`] reads `in_use`, `release`,
+//! [`rules`] gives this node's duty, and the [plan](operator::store_plan) decides.
+//! [`ReplicaKeeper`] reads `in_use`, `release`,
 //! `held`, `staged`, `reports` and the swarm's members. It alone writes `replicas`.
 
 pub(crate) mod rules;
@@ -30,7 +31,7 @@ const COLLECT: Duration = Duration::from_millis(500);
 /// Pause after a failed download.
 const RETRY: Duration = Duration::from_secs(5);
 
-pub(crate) struct Keeper {
+pub(crate) struct ReplicaKeeper {
     pub(crate) options: Arc<Options>,
     pub(crate) store: Arc<dyn RootStore>,
     pub(crate) releases: Releases,
@@ -44,7 +45,7 @@ pub(crate) struct Keeper {
     pub(crate) unfinished: BTreeSet<BlobId>,
 }
 
-impl Task for Keeper {
+impl Task for ReplicaKeeper {
     const NAME: &'static str = "keeper";
     const ON_FAILURE: OnFailure = OnFailure::Restart;
     const STOPS: Stops = Stops::First;
@@ -77,7 +78,7 @@ impl Task for Keeper {
     }
 }
 
-impl Keeper {
+impl ReplicaKeeper {
     fn facts(&self, root: &Root) -> RootFacts {
         let me = self.options.node;
         let nodes = self.nodes.get();

@@ -1,4 +1,4 @@
-//! The store as the tasks use it that keep roots for other machines.
+//! The interface to the store for the tasks that keep replicas of roots.
 
 use async_trait::async_trait;
 use fabric::content::BlobRef;

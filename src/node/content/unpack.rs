@@ -70,7 +70,7 @@ impl Unpacker {
         let began = Instant::now();
         let listed = self.tree.lock().await.take();
         let tree = self.tree_unless(listed).await?;
-        let arriving = Arriving::new(self.root.known().await.0);
+        let arriving = DownloadingBlob::new(self.root.known().await.0);
         let total = tree.content();
         let done = Arc::new(AtomicU64::new(0));
         let counted = Arc::clone(&done);
@@ -104,7 +104,7 @@ pub(crate) fn failed(error: &anyhow::Error, remedy: &str) -> Event {
 
 /// Reads the root's directory tree as soon as its tables have arrived.
 async fn read_tree(blob: Arc<Blob>, exchange: &ExchangeHandle) -> anyhow::Result<Tree> {
-    let arriving = Arriving::new(Arc::clone(&blob));
+    let arriving = DownloadingBlob::new(Arc::clone(&blob));
     let fetch = async |range: Range<u64>| {
         if !blob.holds(range.clone()) {
             exchange.first(&blob, range.clone()).await;
@@ -125,13 +125,13 @@ async fn read_tree(blob: Arc<Blob>, exchange: &ExchangeHandle) -> anyhow::Result
 }
 
 /// A blob during its download.
-pub(crate) struct Arriving {
+pub(crate) struct DownloadingBlob {
     blob: Arc<Blob>,
     changes: Mutex<watch::Receiver<u32>>,
     runtime: Handle,
 }
 
-impl Arriving {
+impl DownloadingBlob {
     pub(crate) fn new(blob: Arc<Blob>) -> Self {
         Self { changes: Mutex::new(blob.subscribe()), blob, runtime: Handle::current() }
     }
@@ -158,7 +158,7 @@ impl Arriving {
     }
 }
 
-impl Source for Arriving {
+impl Source for DownloadingBlob {
     fn holds(&self, range: Range<u64>) -> bool {
         self.blob.holds(range)
     }

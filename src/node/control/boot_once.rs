@@ -1,4 +1,4 @@
-//! Activates an operator's orders to boot a foreign image once.
+//! Activates the one-time boots of foreign images that an operator has signed.
 
 use std::time::{Duration, Instant};
 
@@ -74,7 +74,8 @@ async fn is_kept(node: &StatusReader, image: &KnownRelease, machines: &[String])
 /// Whether a member is none of the `machines` that are about to reboot.
 fn stays(node: &StatusReader, member: &MemberInfo, machines: &[String]) -> bool {
     let settings = node.catalog.settings.get();
-    let listed =
-        settings.as_ref().and_then(|it| it.configuration.name_of(member.mac.map(ClientKey::ethernet), None));
+    let listed = settings
+        .as_ref()
+        .and_then(|settings| settings.configuration.name_of(member.mac.map(ClientKey::ethernet), None));
     !machines.contains(&member.name) && !machines.contains(&once::machine(listed, member.mac.map(Mac)))
 }

@@ -146,7 +146,7 @@ impl Model {
 }
 
 impl<O: Observer> LiveFleet<O> {
-    /// Returns it without computing anything.
+    /// Wraps the `observer`. The model of the fabric is not computed yet.
     pub fn new(observer: O) -> Self {
         Self { observer, model: Arc::default() }
     }

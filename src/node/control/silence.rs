@@ -11,7 +11,7 @@ use crate::subjects::Options;
 #[derive(Debug, PartialEq, Eq)]
 enum Cause {
     Stopped,
-    /// It is starting, and this interface has no link.
+    /// The node is starting, and this interface has no link.
     NoLink(String),
     Starting,
     Unknown,

@@ -26,7 +26,7 @@ pub use crate::subjects::boots::BootStatus;
 pub struct Status {
     /// The node's id.
     pub node: Hash,
-    /// Its name.
+    /// The node's name.
     pub name: String,
     /// The interface of the boot link.
     pub interface: String,
@@ -46,16 +46,16 @@ pub struct Status {
     pub refused: Option<String>,
     /// The release that this node runs; that of an operator's node is the one that it started with.
     pub release: Option<ReleaseStatus>,
-    /// The nodes it sees.
+    /// The other nodes that this node sees.
     pub peers: Vec<PeerStatus>,
     /// The banned nodes, online or not.
     #[serde(default)]
     pub bans: Vec<BanStatus>,
     /// The blobs in its store.
     pub blobs: Vec<BlobStatus>,
-    /// The leases it knows.
+    /// The DHCP leases that the node knows.
     pub leases: Vec<LeaseStatus>,
-    /// Its DHCP service; `None` if it does not answer DHCP.
+    /// The node's DHCP service; `None` if the node does not answer DHCP.
     #[serde(default)]
     pub dhcp: Option<DhcpStatus>,
     /// The machines that boot or booted from it, the latest first.
@@ -76,13 +76,13 @@ pub struct ImageStatus {
     pub release: ObjectId,
     /// Name of the image.
     pub name: String,
-    /// Its version.
+    /// Version of the image.
     pub version: String,
     /// Nodes that run it.
     pub machines: usize,
     /// Other nodes that have its whole root, so that it does not go away with the machines.
     pub keepers: usize,
-    /// Whether it should have more keepers, but no other node has enough memory.
+    /// Whether the root should have more keepers, but no other node has enough memory.
     pub lacks_keepers: bool,
     /// All nodes that have its whole root, whether they run it or not.
     #[serde(default)]
@@ -95,11 +95,11 @@ pub struct ImageStatus {
 /// A machine as `status --json` prints it. No rule reads this.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct MachineEntry {
-    /// Its MAC address.
+    /// The machine's MAC address.
     pub mac: String,
-    /// Its name; empty if unknown.
+    /// The machine's name; empty if unknown.
     pub name: String,
-    /// Its latest address.
+    /// The machine's latest address.
     pub address: Option<Ipv4Addr>,
     /// The image that it runs or loads; empty if it runs something else.
     pub image: String,
@@ -107,16 +107,16 @@ pub struct MachineEntry {
     pub version: String,
     /// Object id of the signed release.
     pub release: Option<ObjectId>,
-    /// How far it has booted: `dhcp`, `loader`, `script`, `kernel`, `first-stage`, `node`, `running`, `foreign`; `waiting` until a
-    /// private fabric admits it; empty if it was not seen yet.
+    /// The boot stage: `dhcp`, `loader`, `script`, `kernel`, `first-stage`, `node`, `running`, `foreign`; `waiting` until a
+    /// private fabric admits the machine; empty if the machine was not seen yet.
     pub stage: String,
     /// What keeps the machine from booting: `STAGE: REASON`; empty if nothing does.
     pub failure: String,
-    /// Whether its node is online.
+    /// Whether the machine's node is online.
     pub online: bool,
-    /// Whether it would boot another release if it started now.
+    /// Whether the machine would boot another release if it started now.
     pub behind: bool,
-    /// Memory that it can spare for roots that other machines run, in MiB.
+    /// Memory that the machine can spare for roots that other machines run, in MiB.
     pub spare_mib: u32,
     /// Generation of the settings applied to its system; 0 if none.
     #[serde(default)]
@@ -127,12 +127,12 @@ pub struct MachineEntry {
     /// Whether a change of its configuration waits for a reboot.
     #[serde(default)]
     pub needs_reboot: bool,
-    /// Whether it has only a part of its root, and reads the rest from other nodes.
+    /// Whether the machine has only a part of its root, and reads the rest from other nodes.
     #[serde(default)]
     pub partial_root: bool,
-    /// Seconds since its state was written; `None` if it was not seen yet.
+    /// Seconds since the machine's state was written; `None` if the machine was not seen yet.
     pub seconds: Option<u64>,
-    /// Seconds since its kernel started, while it is online.
+    /// Seconds since the kernel started, while the machine is online.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub uptime: Option<u64>,
     /// The changes that wait for a reboot, if it has named any.
@@ -187,22 +187,22 @@ pub struct ReleaseStatus {
 /// A node that this one sees.
 #[derive(Debug, Clone, Serialize, Deserialize)]
 pub struct PeerStatus {
-    /// Its id.
+    /// The peer's id.
     pub node: NodeId,
-    /// Its name.
+    /// The peer's name.
     pub name: String,
-    /// Its address.
+    /// The peer's address.
     pub address: Ipv4Addr,
     /// The name of its rack; empty if unknown.
     #[serde(default)]
     pub rack: String,
     /// Whether there is a direct connection.
     pub connected: bool,
-    /// Whether it boots others.
+    /// Whether the peer boots other machines.
     pub serves_boot: bool,
     /// Verified bytes that came from it.
     pub fetched: u64,
-    /// Transport of its chunks while it is connected: `http`, or `swarm` if its HTTP service is unreachable.
+    /// Transport of chunks while the peer is connected: `http`, or `swarm` if its HTTP service is unreachable.
     #[serde(default)]
     pub route: Option<Route>,
 }
@@ -210,11 +210,11 @@ pub struct PeerStatus {
 /// A banned node: it is not asked for chunks.
 #[derive(Debug, Clone, Serialize, Deserialize)]
 pub struct BanStatus {
-    /// Its id.
+    /// The banned node's id.
     pub node: NodeId,
-    /// Its name, while it is online.
+    /// The node's name, while it is online.
     pub name: Option<String>,
-    /// What it did.
+    /// The reason for the ban.
     pub why: String,
     /// The hashes that prove it, if it sent a wrong chunk.
     pub proof: Option<BadChunk>,
@@ -223,13 +223,13 @@ pub struct BanStatus {
 /// A blob of the store.
 #[derive(Debug, Clone, Serialize, Deserialize)]
 pub struct BlobStatus {
-    /// Its role in the current release, else `other`.
+    /// The blob's role in the current release, else `other`.
     pub role: String,
     /// The blob's id.
     pub blob: Hash,
-    /// Its size in bytes.
+    /// The blob's size in bytes.
     pub size: u64,
-    /// Bytes of it that are held and verified.
+    /// Bytes of the blob that are stored and verified.
     pub held: u64,
     /// The share that the node keeps, if it does not keep the whole blob.
     #[serde(default)]
@@ -259,16 +259,16 @@ impl From<ShareReport> for ShareStatus {
 /// The state of a node's DHCP service.
 #[derive(Debug, Clone, Serialize, Deserialize)]
 pub struct DhcpStatus {
-    /// Whether it gives addresses. Otherwise it gives boot files only, unless DHCP is stopped.
+    /// Whether the service assigns addresses. Otherwise it offers boot files only, unless DHCP is stopped.
     pub gives_addresses: bool,
-    /// Why it gives no addresses; empty if it does.
+    /// Why the service assigns no addresses; empty if it does.
     pub reason: String,
     /// Whether machines ask for addresses, and get none from the site's server.
     #[serde(default)]
     pub waiting_for_site: bool,
     /// Addresses in the pool of the fabric's subnet.
     pub pool_size: u32,
-    /// Those that are offered, leased, or used by an unknown host.
+    /// Addresses of the pool that are offered, leased, or used by an unknown host.
     pub pool_held: u32,
     /// Requests without an answer because every address was held, since the start.
     pub pool_full: u64,

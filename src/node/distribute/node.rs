@@ -52,7 +52,7 @@ pub struct Setup {
 /// A node that shares files.
 pub struct FileNode {
     pub(crate) swarm: SwarmHandle,
-    /// Its exchange of chunks.
+    /// The node's chunk exchange.
     pub exchange: ExchangeHandle,
     peers: watch::Receiver<usize>,
     http: HttpServer,

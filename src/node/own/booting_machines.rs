@@ -12,9 +12,9 @@ const STILL_WAITS: Duration = Duration::from_secs(600);
 /// The machines whose firmware still needs a server.
 #[derive(Debug, Default, PartialEq, Eq)]
 pub(super) struct BootingMachines {
-    /// Those without a kernel. They may still go to a new server.
+    /// Machines without a kernel. They may still go to a new server.
     pub(super) waiting: usize,
-    /// Those without a first stage, the waiting ones included.
+    /// Machines without a first stage, the waiting ones included.
     pub(super) loading: usize,
 }
 

@@ -1,7 +1,7 @@
 //! Keeps an installed disk at the version that the fabric gives this machine.
 //!
 //! The disk starts a new version once, and is changed for good only when that version has proven itself.
-//! The task `upgrade` says what it [wants](Wish), and runs [`OwnDisk::follow`]. Aborting that is like a power cut.
+//! The task `upgrade` says what it [wants](DesiredState), and runs [`OwnDisk::follow`]. Aborting that is like a power cut.
 
 use std::path::Path;
 use std::sync::Arc;
@@ -29,7 +29,7 @@ const PROBATION: Duration = Duration::from_secs(60);
 const FIRST_PAUSE: Duration = Duration::from_secs(5);
 const LONGEST_PAUSE: Duration = Duration::from_secs(3600);
 
-/// What is known about the running version.
+/// How far the running version is known to work.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Proof {
     /// The version is on trial or has failed, or the machine is down or reaches no other node.
@@ -52,9 +52,9 @@ impl Proof {
     }
 }
 
-/// What the disk should have.
+/// The desired state of the disk.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) struct Wish {
+pub(super) struct DesiredState {
     /// The release that the machine has booted.
     pub(super) runs: ObjectId,
     /// The release of its node. After a handover, that is another build of the same version.
@@ -68,7 +68,7 @@ pub(super) struct Wish {
     pub(super) is_restarting: bool,
 }
 
-impl Wish {
+impl DesiredState {
     /// Returns the build that stands for the running system on a disk in this `state`.
     fn running(self, state: State) -> ObjectId {
         if state.chosen_release == self.node { self.node } else { self.runs }
@@ -96,7 +96,7 @@ pub(super) async fn own_slots(options: &Options, store: &Path) -> anyhow::Result
 /// This machine's disk with two slots.
 pub(crate) struct OwnDisk {
     pub(super) slots: Slots,
-    pub(super) wish: Writer<Option<Wish>>,
+    pub(super) desired: Writer<Option<DesiredState>>,
     /// The release that the machine has booted. After a handover its node runs another, which the disk has not tried.
     pub(super) booted: Option<ObjectId>,
     planner: BootPlanner,
@@ -116,7 +116,7 @@ impl OwnDisk {
             booted: sealed::booted(&planner.options.state)
                 .ok()
                 .and_then(|line| Parsed::read(&line).line.release),
-            wish: Writer::default(),
+            desired: Writer::default(),
             planner: planner.clone(),
             proven_at: Instant::now() + PROBATION,
             writing: Arc::default(),
@@ -124,9 +124,9 @@ impl OwnDisk {
         }))
     }
 
-    /// Applies each wish to the disk, and reports failures in `problem`. Never returns.
+    /// Applies each desired state to the disk, and reports failures in `problem`. Never returns.
     pub(super) async fn follow(&self, problem: &Writer<Option<String>>) {
-        let mut wishes = self.wish.reader();
+        let mut desired_states = self.desired.reader();
         let mut pause = FIRST_PAUSE;
         loop {
             let is_on_probation = Instant::now() < self.proven_at;
@@ -134,7 +134,7 @@ impl OwnDisk {
             problem.set(error.as_ref().map(|error| format!("disk: {error:#}")));
             let may_pass = error.is_some_and(|error| !error.is::<Unfit>());
             tokio::select! {
-                () = wishes.changed() => pause = FIRST_PAUSE,
+                () = desired_states.changed() => pause = FIRST_PAUSE,
                 () = sleep_until(self.proven_at), if is_on_probation => {}
                 () = sleep(pause), if may_pass => pause = (pause * 2).min(LONGEST_PAUSE),
             }
@@ -143,10 +143,10 @@ impl OwnDisk {
 
     async fn catch_up(&self) -> anyhow::Result<()> {
         let state = self.choose().await?;
-        let Some(wish) = self.wish.get() else { return Ok(()) };
-        let Some(next) = wish.next.filter(|next| *next != state.chosen_release) else { return Ok(()) };
-        let needs_spare = state.spare_release == Some(wish.running(state));
-        if wish.proof == Proof::Nothing || wish.is_reserved || needs_spare {
+        let Some(desired) = self.desired.get() else { return Ok(()) };
+        let Some(next) = desired.next.filter(|next| *next != state.chosen_release) else { return Ok(()) };
+        let needs_spare = state.spare_release == Some(desired.running(state));
+        if desired.proof == Proof::Nothing || desired.is_reserved || needs_spare {
             return Ok(());
         }
         let install = async {
@@ -163,14 +163,14 @@ impl OwnDisk {
             );
             self.install(&known).await.with_context(|| format!("cannot add {label}"))
         };
-        let wishes = self.wish.reader();
+        let desired_states = self.desired.reader();
         tokio::select! {
             done = install => done,
-            () = wishes.until(|now| *now != Some(wish)) => Ok(()),
+            () = desired_states.until(|now| *now != Some(desired)) => Ok(()),
         }
     }
 
-    /// Sets what the disk starts, as far as it has the versions of the wish.
+    /// Sets what the disk starts, as far as it has the desired versions.
     pub(super) async fn choose(&self) -> anyhow::Result<State> {
         self.change(false).await
     }
@@ -178,28 +178,28 @@ impl OwnDisk {
     /// As [`Self::choose`]. With `keeps_running`, the running version needs no proof.
     async fn change(&self, keeps_running: bool) -> anyhow::Result<State> {
         let mut shown = self.shown.lock().await;
-        let wish = self.wish.get();
-        let is_proven = wish.is_some_and(|wish| match wish.proof {
+        let desired = self.desired.get();
+        let is_proven = desired.is_some_and(|desired| match desired.proof {
             Proof::Nothing => false,
             Proof::InService => Instant::now() >= self.proven_at,
             Proof::Healthy => true,
         });
-        let next = wish.and_then(|wish| wish.next).filter(|next| self.has_root(*next));
+        let next = desired.and_then(|desired| desired.next).filter(|next| self.has_root(*next));
         let apply = move |state: &mut State| {
-            let Some(wish) = wish else { return };
+            let Some(desired) = desired else { return };
             if is_proven || keeps_running {
-                state.choose(wish.running(*state));
+                state.choose(desired.running(*state));
             }
             // The fallback must have the present program: one of 0.6.0 would give that build a new root.
             if keeps_running {
-                state.choose(wish.node);
+                state.choose(desired.node);
             }
-            if wish.is_restarting {
+            if desired.is_restarting {
                 state.trial = SpareStart::No;
             }
             state.start_next(next);
             // A version that hangs during its probation must not start again.
-            if state.spare_release == Some(wish.running(*state)) {
+            if state.spare_release == Some(desired.running(*state)) {
                 state.trial = SpareStart::Used;
             }
         };

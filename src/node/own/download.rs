@@ -378,7 +378,7 @@ impl Download {
     /// Returns the number of near nodes that boot machines.
     fn servers(&self) -> usize {
         self.fetcher.members.read(|members| {
-            members.iter().filter(|it| it.info.boots && self.is_near(it.info.address)).count()
+            members.iter().filter(|member| member.info.boots && self.is_near(member.info.address)).count()
         })
     }
 
@@ -386,7 +386,7 @@ impl Download {
     async fn demand(&self) -> BootingMachines {
         let states = self.states.read().await;
         BootingMachines::of(
-            states.values().filter(|known| known.state.address.is_none_or(|it| self.is_near(it))),
+            states.values().filter(|known| known.state.address.is_none_or(|address| self.is_near(address))),
         )
     }
 
@@ -433,7 +433,8 @@ impl Download {
         }
         let fetch = |blob, role| self.boot_blob(blob, role, is_deferred);
         let loaders = |are_signed| {
-            let loaders = release.loaders.iter().filter(move |it| secure_boot::is_signed(it) == are_signed);
+            let loaders =
+                release.loaders.iter().filter(move |loader| secure_boot::is_signed(loader) == are_signed);
             loaders.map(|loader| fetch(&loader.blob, Role::Loader(&loader.name)))
         };
         let parts = [fetch(&release.kernel, Role::Kernel), fetch(&release.first_stage, Role::FirstStage)];

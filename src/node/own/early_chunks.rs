@@ -17,7 +17,7 @@ use tokio::time::{sleep, timeout};
 
 use super::init;
 use crate::content::fetch::Fetcher;
-use crate::content::unpack::Arriving;
+use crate::content::unpack::DownloadingBlob;
 use crate::peers::boot_sets::{self, BootSets};
 use crate::subjects::{Options, Phase, Reader, Releases, Shared, any_change};
 use crate::supervisor::{OnFailure, Stops, Task};
@@ -44,7 +44,7 @@ impl Early {
         let has_boot_set = chunks.count() > 0;
         let mut tables = None;
         if root.holds(Superblock::RANGE)
-            && let Ok(superblock) = Superblock::read(&Arriving::new(Arc::clone(root)))
+            && let Ok(superblock) = Superblock::read(&DownloadingBlob::new(Arc::clone(root)))
             && superblock.tables().end <= root.index().size()
         {
             tables = Some(superblock.tables());

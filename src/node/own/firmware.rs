@@ -55,8 +55,9 @@ impl Task for Firmware {
             let mut missing = Vec::new();
             for (hash, id) in self.heads.wait(open).await {
                 let Ok(update) = self.protect(id).await else {
-                    let is_needed =
-                        variables.as_ref().is_some_and(|it| !is_revoked(it, hash).unwrap_or(false));
+                    let is_needed = variables
+                        .as_ref()
+                        .is_some_and(|variables| !is_revoked(variables, hash).unwrap_or(false));
                     if is_needed {
                         missing.push(explain(hash, &io::Error::other(NO_UPDATE)));
                     }

@@ -30,7 +30,7 @@ use crate::subjects::{
 };
 use crate::supervisor::{OnFailure, Stops, Task};
 
-/// The unit of the checks. Each one therefore ends what an earlier process of the node has left running.
+/// The systemd unit of the checks. Starting it kills checks that a previous process of the node has left running.
 const UNIT: &str = "bootfabric-health";
 /// Longest wait for the system to start and to apply its configuration. A start that hangs is worth checking too.
 const START_TIMEOUT: Duration = Duration::from_secs(600);
@@ -94,7 +94,10 @@ impl HealthChecker {
             sleep(START_POLL).await;
         }
         self.configured
-            .until(|it| it.generation >= generation && !matches!(it.progress, ConfigProgress::Waits(_)))
+            .until(|configured| {
+                configured.generation >= generation
+                    && !matches!(configured.progress, ConfigProgress::Waits(_))
+            })
             .await;
     }
 

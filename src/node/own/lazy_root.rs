@@ -25,7 +25,7 @@ use model::event::Event;
 use model::paths::replace_file;
 use tokio::time::{Instant, sleep};
 
-use self::rules::Supply;
+use self::rules::RootAvailability;
 use super::early_chunks::Early;
 use crate::content::fetch::Fetcher;
 use crate::peers::boot_sets::BootSets;
@@ -34,10 +34,10 @@ use crate::supervisor::{OnFailure, Stops, Task};
 use crate::tables::Topic;
 use crate::transfer::service::service_for_members;
 
-/// Time between two looks while PID 1 waits for the early chunks, and afterwards.
+/// Poll interval while PID 1 waits for the early chunks. `SLOW` applies afterwards.
 const QUICK: Duration = Duration::from_millis(25);
 const SLOW: Duration = Duration::from_millis(500);
-/// The same on a machine that only caches its root, and does this for as long as it runs.
+/// Poll interval on a machine that only caches its root, and therefore polls for as long as it runs.
 const AT_REST: Duration = Duration::from_secs(2);
 /// How long a machine waits for a boot set, and for the rest of its crowd to connect.
 const BOOT_SET_TIMEOUT: Duration = Duration::from_secs(1);
@@ -206,7 +206,7 @@ impl LazyRoot {
         let holdings = exchange.holdings(known.release.root.blob).await;
         let entry = |node: &MemberInfo| {
             let address = service_for_members(node, self.options.private);
-            (node.node, address, swarm.bulk_access(node.node).map(|it| it.token.reveal()))
+            (node.node, address, swarm.bulk_access(node.node).map(|access| access.token.reveal()))
         };
         let now: Vec<Listed> =
             self.supply(known, &holdings, |supply| supply.holders().into_iter().map(entry).collect());
@@ -231,11 +231,22 @@ impl LazyRoot {
     }
 
     /// Calls `read` with what is known about the root now.
-    fn supply<T>(&self, known: &KnownRelease, holdings: &[Holding], read: impl FnOnce(Supply<'_>) -> T) -> T {
+    fn supply<T>(
+        &self,
+        known: &KnownRelease,
+        holdings: &[Holding],
+        read: impl FnOnce(RootAvailability<'_>) -> T,
+    ) -> T {
         let chunks = self.root.get().map_or(u32::MAX, |root| root.index().count());
         let holders = &self.fetcher.holders;
         holders.copies(&holders.root_of(known), |copies| {
-            read(Supply { me: self.options.node, rack: self.options.rack(), copies, chunks, holdings })
+            read(RootAvailability {
+                me: self.options.node,
+                rack: self.options.rack(),
+                copies,
+                chunks,
+                holdings,
+            })
         })
     }
 }

@@ -196,7 +196,8 @@ impl LeaseClient {
 
     /// Whether the site has a server, and the machine has long asked that for its first lease.
     fn waits_for_site(&self, client: &Client, now: Duration) -> bool {
-        let decided = self.settings.get().and_then(|it| it.configuration.authority_at(self.address()));
+        let decided =
+            self.settings.get().and_then(|settings| settings.configuration.authority_at(self.address()));
         let has_server = decided == Some(Authority::Site) || self.site.get().offer.is_some();
         has_server
             && self.policy(client.holding()).authority == Authority::Site

@@ -29,7 +29,7 @@ impl Task for NeighbourTable {
             let tables = active.map_or_default(|active| tables(&active.configuration));
             let found: Vec<_> =
                 tables.into_iter().filter_map(|table| shortage(Path::new(table), machines)).collect();
-            for Shortage { size, settings } in found.iter().filter(|it| !reported.contains(it)) {
+            for Shortage { size, settings } in found.iter().filter(|shortage| !reported.contains(shortage)) {
                 tracing::warn!(
                     "this computer's neighbour table holds {size} addresses, but the fabric has room for {machines} \
                      machines on its subnet. If more than {size} boot at once, some cannot reach this node. Run `sysctl \

@@ -34,7 +34,7 @@ use tokio::time::timeout;
 
 pub(crate) use self::repair::Repairs;
 use self::serving::Additions;
-pub(crate) use self::serving::Serving;
+pub(crate) use self::serving::ServingCheck;
 use super::trial::witnesses::Witnesses;
 use crate::subjects::{ActiveSettings, Client, Link, Nics, Options, Phase, Reader, Requests, Shared, Writer};
 use crate::supervisor::{OnFailure, Stops, Task, spawn_change};
@@ -61,7 +61,7 @@ pub(crate) enum Request {
 #[derive(Debug, Default)]
 pub(crate) struct Outcome {
     pub(crate) problems: Vec<String>,
-    pub(crate) standing: Standing,
+    pub(crate) standing: Confirmation,
 }
 
 impl Outcome {
@@ -72,7 +72,7 @@ impl Outcome {
 
 /// Whether the interfaces need a trial.
 #[derive(Debug, Default)]
-pub(crate) enum Standing {
+pub(crate) enum Confirmation {
     #[default]
     Confirmed,
     Unconfirmed {
@@ -83,7 +83,7 @@ pub(crate) enum Standing {
     },
 }
 
-impl Standing {
+impl Confirmation {
     fn of(state: &State) -> Self {
         let Some(trial) = &state.trial else { return Self::Confirmed };
         let smaller_mtu =
@@ -104,7 +104,7 @@ pub(crate) struct Network {
     pub(crate) new_address: Writer<Option<NewAddress>>,
     pub(crate) nics: Writer<Nics>,
     pub(crate) repairs: Repairs,
-    pub(crate) serving: Serving,
+    pub(crate) serving: ServingCheck,
 }
 
 impl Task for Network {
@@ -176,7 +176,7 @@ impl Network {
         let mut state = self.state()?;
         // A configuration that is not understood has no interfaces, so all would be removed.
         if !settings.configuration.is_understood() {
-            return Ok(Outcome { problems: Vec::new(), standing: Standing::of(&state) });
+            return Ok(Outcome { problems: Vec::new(), standing: Confirmation::of(&state) });
         }
         let (next, mistakes) = state.plan(&wanted)?;
         let awaited: Vec<String> = mistakes.iter().filter_map(Mistake::awaited).map(str::to_owned).collect();
@@ -193,14 +193,14 @@ impl Network {
             }
             state.awaited = awaited;
             state.write(directory)?;
-            return Ok(Outcome { problems, standing: Standing::of(&state) });
+            return Ok(Outcome { problems, standing: Confirmation::of(&state) });
         }
         if !adds_late_nics(&state, &next) && !self.may_lose_network(changes).await {
             problems.push(
                 "network: the change needs a reboot, because this machine reads its root over the network"
                     .to_owned(),
             );
-            return Ok(Outcome { problems, standing: Standing::of(&state) });
+            return Ok(Outcome { problems, standing: Confirmation::of(&state) });
         }
         let now = self.state()?;
         if now.base != state.base || now.links != state.links {
@@ -229,7 +229,7 @@ impl Network {
         }
         state.awaited = awaited;
         state.write(directory)?;
-        Ok(Outcome { problems, standing: Standing::of(&state) })
+        Ok(Outcome { problems, standing: Confirmation::of(&state) })
     }
 
     /// Ends the change that is unconfirmed, if there is one.

@@ -50,13 +50,13 @@ const MAX_LINE: usize = 2047;
 pub struct NextBoot {
     /// Id of the release.
     pub release: ObjectId,
-    /// Its name.
+    /// Name of the release.
     pub name: String,
-    /// Its version.
+    /// Version of the release.
     pub version: String,
-    /// Its generation.
+    /// Generation of the release.
     pub generation: u64,
-    /// Whether it is running already.
+    /// Whether the release is running already.
     pub runs: bool,
     /// The kernel.
     pub kernel: StoredFile,
@@ -75,9 +75,9 @@ pub struct NextBoot {
 /// A blob in the store.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct StoredFile {
-    /// Its hash.
+    /// The blob's hash.
     pub blob: BlobId,
-    /// Its file.
+    /// The file that holds the blob.
     pub path: PathBuf,
 }
 
@@ -100,12 +100,12 @@ impl StoredFile {
 }
 
 impl NextBoot {
-    /// Loads it into the running kernel; a reboot by kexec starts it. `state` is the node's state directory.
+    /// Loads the next boot into the running kernel; a reboot by kexec starts it. `state` is the node's state directory.
     pub fn load(&self, state: &Path) -> anyhow::Result<()> {
         self.load_with_step(state, None)
     }
 
-    /// Loads it with the encoded `step` in a rollout, which the node in the new kernel continues from.
+    /// Loads the next boot with the encoded `step` in a rollout, which the node in the new kernel continues from.
     pub(crate) fn load_with_step(&self, state: &Path, step: Option<&[u8]>) -> anyhow::Result<()> {
         let kernel = self.kernel.open()?;
         let mut first_stage = self.first_stage.open()?;
@@ -186,7 +186,7 @@ impl BootPlanner {
         self.next_boot_with(image, &self.active_arguments()?).await
     }
 
-    /// The same with these `arguments` in place of those of the active configuration.
+    /// Like [`Self::next_boot`], with these `arguments` in place of those of the active configuration.
     pub(super) async fn next_boot_with(
         &self,
         image: Option<String>,

@@ -1,4 +1,4 @@
-//! Chooses the settings of this machine's own system: the active ones, or a candidate that its turn has given it.
+//! Chooses the settings that this machine applies: the active ones, or a candidate once its turn in a rollout has come.
 //!
 //! All that the node does for other machines follows the active settings.
 //!

@@ -209,7 +209,7 @@ pub(crate) struct OwnSystem {
     pub(crate) footprint: Footprint,
     /// The settings to apply.
     pub(crate) settings: Reader<Option<Shared<ActiveSettings>>>,
-    /// Those of the fabric. They alone decide the image and the address of the next boot.
+    /// The fabric's active settings. They alone decide the image and the address of the next boot.
     pub(crate) active: Reader<Option<Shared<ActiveSettings>>>,
     /// Has the heads, which say whether an operator has accepted this machine.
     pub(crate) catalog: Catalog,
@@ -303,7 +303,7 @@ impl OwnSystem {
             problems.extend(sockets.clone());
             let modules = self.judge_modules(settings, written.system.as_ref());
             problems.extend(modules.problems);
-            let has_old_lease = self.lease.read(|it| is_outdated(it, active));
+            let has_old_lease = self.lease.read(|lease| is_outdated(lease, active));
             let mut reasons = [modules.needs_reboot, runner.stays_until_reboot(&packages.directory)].concat();
             reasons.extend(moves.then(|| "address".to_owned()));
             reasons.extend(has_old_lease.then(|| "lease".to_owned()));
@@ -465,7 +465,8 @@ impl OwnSystem {
         let Some(fixed) = self.fixed_address(settings).filter(|fixed| *fixed != own) else { return false };
         let booted_for = std::fs::read_to_string(self.options.state.join(BOOTED_FOR));
         let has_tried = booted_for.is_ok_and(|address| address.parse() == Ok(fixed));
-        let is_on_link = settings.configuration.subnet_of(fixed).is_some_and(|it| it.network.contains(own));
+        let is_on_link =
+            settings.configuration.subnet_of(fixed).is_some_and(|subnet| subnet.network.contains(own));
         let has_other_server = match self.services.get().dhcp {
             Some(dhcp) => dhcp.handle.state().await.is_ok_and(|state| state.acting == Mode::Proxy),
             None => false,

@@ -34,8 +34,8 @@ use tokio::time::{Instant, sleep_until};
 
 use self::record::{Record, Storage};
 use self::rules::{ChangedEntries, Edit, Observation, Reason, Scope, Trial, TrialOutcome, Undone};
-use self::witnesses::{Heard, Witnesses};
-use super::network::{Outcome, Request, Standing};
+use self::witnesses::{ProbeResult, Witnesses};
+use super::network::{Confirmation, Outcome, Request};
 use crate::subjects::{ActiveSettings, Client, Link, Phase, Reader, Shared};
 
 /// The name of the one entry that stands for all interfaces. They depend on each other.
@@ -68,7 +68,7 @@ pub(super) struct Trials {
 /// Entries that keep the values of earlier settings.
 pub(super) struct Withheld {
     names: BTreeSet<String>,
-    /// Those settings; `None` if the entries did not exist.
+    /// The earlier settings; `None` if the entries did not exist.
     pub(super) settings: anyhow::Result<Option<Shared<ActiveSettings>>>,
 }
 
@@ -110,12 +110,12 @@ impl Trials {
     }
 
     /// Waits for the verdict on the interfaces that are set.
-    async fn judge_network(&mut self, change: ChangedEntries, standing: Standing) {
+    async fn judge_network(&mut self, change: ChangedEntries, standing: Confirmation) {
         let now = self.started.elapsed();
         self.probe = None;
         match standing {
-            Standing::Confirmed => self.record.network = Trial::new(Scope::Network),
-            Standing::Unconfirmed { witnesses, smaller_mtu } => {
+            Confirmation::Confirmed => self.record.network = Trial::new(Scope::Network),
+            Confirmation::Unconfirmed { witnesses, smaller_mtu } => {
                 self.smaller_mtu = smaller_mtu;
                 self.record.network.begin(change, witnesses, false, now);
             }
@@ -131,7 +131,7 @@ impl Trials {
         self.record.system = Trial::new(Scope::System);
         let source = self.record.add_source(settings);
         self.record.system.want(&entries::of(system), source, settings.generation);
-        let entries::OfBoot { suspects, others } = entries::OfBoot::of(system);
+        let entries::UndoableEntries { suspects, others } = entries::UndoableEntries::of(system);
         let witnesses = self.inputs.witnesses.reachable();
         self.record.system.begin_boot(
             [&suspects, &others],
@@ -161,7 +161,8 @@ impl Trials {
             entries.values().map(|version| version.map(|version| version.source)).collect();
         let mut withheld = Vec::new();
         for source in sources {
-            let of_source = entries.iter().filter(|(_, version)| version.map(|it| it.source) == source);
+            let of_source =
+                entries.iter().filter(|(_, version)| version.map(|version| version.source) == source);
             let names = of_source.map(|(name, _)| name.clone()).collect();
             let settings = match source {
                 Some(source) => self.storage.settings(&self.record, source).await.map(Some),
@@ -173,7 +174,9 @@ impl Trials {
     }
 
     fn note_wanted(&mut self, settings: &Settings) {
-        let Some(before) = self.record.wanted.replace(settings.clone()).filter(|it| it != settings) else {
+        let Some(before) =
+            self.record.wanted.replace(settings.clone()).filter(|previous| previous != settings)
+        else {
             return;
         };
         let is_retry = is_repetition(&before, settings);
@@ -223,7 +226,7 @@ impl Trials {
         )
     }
 
-    /// The same for the interfaces alone.
+    /// Like [`Self::advance`], but only for the trial of the network interfaces.
     pub(super) async fn advance_network(&mut self) -> bool {
         self.step(&[Scope::Network], false).await == Some(TrialOutcome::Redo)
     }
@@ -260,7 +263,8 @@ impl Trials {
         let mut nodes = trial.witnesses().to_vec();
         if !is_new_network {
             // Any peer counts, also one that has come or moved since the change.
-            let others: Vec<_> = witnesses.known().into_iter().filter(|it| !nodes.contains(it)).collect();
+            let others: Vec<_> =
+                witnesses.known().into_iter().filter(|witness| !nodes.contains(witness)).collect();
             nodes.extend(others);
         }
         let smaller_mtu = self.smaller_mtu.filter(|_| is_new_network);
@@ -268,9 +272,9 @@ impl Trials {
         let probe = async move {
             let had_link = has_link(&link.get().name);
             let answer = witnesses.ask_all(&nodes).await;
-            let has_answer = answer == Heard::Answer;
+            let has_answer = answer == ProbeResult::Answer;
             let is_alone = match &answer {
-                Heard::Silence(silent) if scope == Scope::System => {
+                ProbeResult::Silence(silent) if scope == Scope::System => {
                     !witnesses.is_any_on_link(&link.get().name, silent).await
                 }
                 _ => false,

@@ -29,7 +29,7 @@ use tokio_util::sync::CancellationToken;
 
 use self::last_copy::Machine;
 use self::tasks::{Assignment, Tasks};
-use super::disk::{OwnDisk, Proof, Wish, slots_around};
+use super::disk::{DesiredState, OwnDisk, Proof, slots_around};
 use super::init;
 use crate::content::choice::{BootingMachine, Catalog, Choice};
 use crate::peers::machine_states::writer::own_boot;
@@ -195,7 +195,7 @@ impl Upgrader {
                     self.keep(file, &saved);
                 }
                 if let Some(disk) = &self.tasks.disk {
-                    disk.wish.set(self.wish(disk, mac, saved.step, assignment.as_ref(), &next));
+                    disk.desired.set(self.desired(disk, mac, saved.step, assignment.as_ref(), &next));
                 }
                 self.publish_steps(&mut upgrade, &next, assignment.as_ref());
                 if let Some(old) = running.take_if(|old| next != Next::Run(old.task.clone())) {
@@ -229,21 +229,24 @@ impl Upgrader {
     }
 
     /// Returns what the `disk` of the machine `mac` should have after this `step`.
-    fn wish(
+    fn desired(
         &self,
         disk: &OwnDisk,
         mac: Mac,
         step: Step,
         assignment: Option<&Assignment>,
         next: &Next,
-    ) -> Option<Wish> {
+    ) -> Option<DesiredState> {
         let node = self.release.get()?.id;
         let runs = disk.booted.unwrap_or(node);
-        let checks = assignment.filter(|it| it.target == Some(runs)).map(|it| &*it.rollout);
+        let checks =
+            assignment.filter(|assigned| assigned.target == Some(runs)).map(|assigned| &*assigned.rollout);
         let proof = if self.members.get().is_empty() { Proof::Nothing } else { Proof::of(step, checks) };
-        let assignment = assignment.filter(|it| it.rollout.id == step.rollout && !it.rollout.keeps_version());
-        let action =
-            assignment.filter(|it| it.target.is_some_and(|id| id != runs)).map(|it| it.rollout.action);
+        let assignment = assignment
+            .filter(|assigned| assigned.rollout.id == step.rollout && !assigned.rollout.keeps_version());
+        let action = assignment
+            .filter(|assigned| assigned.target.is_some_and(|id| id != runs))
+            .map(|assigned| assigned.rollout.action);
         // The tracker reads this step only after it has been published.
         let mut rollouts = self.catalog.rollouts.get();
         Arc::make_mut(&mut rollouts.steps).insert(mac.0, Report { step, is_confirmed: true });
@@ -252,7 +255,7 @@ impl Upgrader {
             let machine = BootingMachine { name, mac: Some(mac), from_firmware: true };
             Choice { rollouts: &rollouts, ..choice }.release_for(machine, arch::OWN)
         });
-        Some(Wish {
+        Some(DesiredState {
             runs,
             node,
             proof,
@@ -288,7 +291,7 @@ impl Upgrader {
     fn publish_steps(&self, upgrade: &mut Upgrade, next: &Next, assignment: Option<&Assignment>) {
         let Memory { step, busy, baseline, .. } = upgrade.memory();
         let (why, trouble) = upgrade.memory().reason();
-        if !needs_root(assignment.map(|it| it.rollout.action), step.state, next) {
+        if !needs_root(assignment.map(|assigned| assigned.rollout.action), step.state, next) {
             self.tasks.staged.set(None);
         }
         if !why.is_empty() && why != self.step.get().why {
@@ -305,7 +308,7 @@ impl Upgrader {
             downloaded: if is_downloading { self.tasks.downloaded.get() } else { 0 },
         });
         for (step, why) in upgrade.take_steps() {
-            let group = assignment.map_or_default(|it| it.scope.to_string());
+            let group = assignment.map_or_default(|assigned| assigned.scope.to_string());
             self.events.emit(Event::RolloutStep { group, state: state_name(step.state), why });
         }
     }
@@ -362,7 +365,7 @@ fn observe<T>(
             runs: &version,
             progress: current.map(|(_, known)| known.progress(knowledge)),
             rollouts: knowledge.rollouts,
-            has_target: assignment.as_ref().is_some_and(|it| it.target.is_some()),
+            has_target: assignment.as_ref().is_some_and(|assigned| assigned.target.is_some()),
             has_peers: !members.is_empty(),
             last_copy,
             broken: system.broken.as_deref(),

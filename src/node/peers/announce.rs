@@ -1,4 +1,4 @@
-//! Tells other nodes what this one does for them.
+//! Announces to other nodes which services this node offers.
 //!
 //! [`Announcer`] reads `services`, `offer` and `fitness`. It alone changes this node's description in the swarm.
 

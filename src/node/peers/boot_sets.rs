@@ -176,7 +176,7 @@ mod tests {
         fn scattered_reads_fit_a_few_records_and_none_is_lost(reads in prop::collection::vec(0_u32..8000, 1..900)) {
             let root = index("root", 8000);
             let records = written(additions(&root, &[], &reads));
-            prop_assert!(records.len() <= MAX_OWN.into() && records.iter().all(|it| it.value.len() <= MAX_VALUE));
+            prop_assert!(records.len() <= MAX_OWN.into() && records.iter().all(|record| record.value.len() <= MAX_VALUE));
             let known = known(&root, &records);
             prop_assert!(reads.iter().all(|chunk| known.has(*chunk)));
         }

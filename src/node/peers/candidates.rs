@@ -1,4 +1,4 @@
-//! Fetches and reads the settings that go in waves. Every node has them, so that the operator's node can leave.
+//! Fetches the candidate settings, which roll out in waves. Every node has them, so that the operator's node can leave.
 //!
 //! [`CandidateFetcher`] reads `settings`, `rollouts` and `wanted`. It alone writes `candidates`.
 

@@ -1,4 +1,4 @@
-//! Keeps a member that an operator has admitted from passing as another machine.
+//! Prevents an admitted member from impersonating another machine.
 //!
 //! A member describes itself, with a name and a MAC address. Only its key is proven, and the signed heads say for
 //! which machine that is admitted. [`Claims`] reads `settings`, and lets the swarm correct each false description before

@@ -64,8 +64,10 @@ impl Collector {
         let author = self.states.of(mac).await.map(|known| known.author);
         let members = self.swarm.members();
         // Just after a reboot, the machine's previous node may still be listed.
-        let member =
-            members.iter().filter(|it| it.mac == Some(mac.0)).max_by_key(|it| Some(it.node) == author);
+        let member = members
+            .iter()
+            .filter(|member| member.mac == Some(mac.0))
+            .max_by_key(|member| Some(member.node) == author);
         let member = member.context("it runs no node that is online")?;
         if member.node == self.swarm.node() {
             return self.own.diagnostics().await;
@@ -80,8 +82,11 @@ impl Collector {
         let address = known.and_then(|known| known.state.address);
         let mut members = self.swarm.members().to_vec();
         // First the node that has reported the machine last, then those with the nearest addresses.
-        let distance = |member: &MemberInfo| address.map(|it| it.to_bits() ^ member.address.to_bits());
-        members.sort_by_key(|it| (Some(it.node) != author, it.node != self.swarm.node(), distance(it)));
+        let distance =
+            |member: &MemberInfo| address.map(|address| address.to_bits() ^ member.address.to_bits());
+        members.sort_by_key(|member| {
+            (Some(member.node) != author, member.node != self.swarm.node(), distance(member))
+        });
         let mut trace = Trace { left_out: members.len().saturating_sub(MAX_ASKED), ..Trace::default() };
         members.truncate(MAX_ASKED);
         let answers = join_all(members.iter().map(|member| self.seen_by(member, mac, address))).await;

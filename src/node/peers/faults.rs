@@ -1,4 +1,4 @@
-//! The record in which a node says what is wrong with it and around it. A node with nothing to say writes none.
+//! The replicated record in which a node reports its own faults and those around it. Without any, it writes none.
 //!
 //! [`writer`] publishes this node's record. [`symptoms`] combines all of them into the faults of each machine.
 

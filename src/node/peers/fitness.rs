@@ -128,7 +128,9 @@ impl FitnessCheck {
         let mut symptoms: Vec<Symptom> =
             faults.iter().filter(|fault| fault.is_certain()).map(Fault::symptom).collect();
         let blockage = self.obstacles.read(|all| all.get(&self.options.node).cloned());
-        symptoms.extend(blockage.filter(|it| it.is_confirmed).and_then(|it| it.symptom()));
+        symptoms.extend(
+            blockage.filter(|blockage| blockage.is_confirmed).and_then(|blockage| blockage.symptom()),
+        );
         if self.is_revoked() {
             symptoms.push(Symptom::revoked());
         }
@@ -148,8 +150,8 @@ impl FitnessCheck {
             let reported = reports.of(info).into_iter().flat_map(|report| &report.faults);
             let mut kinds: Vec<FaultKind> =
                 reported.filter(|fault| fault.is_certain()).map(Fault::kind).collect();
-            let blockage = obstacles.get(&info.node).filter(|it| it.is_confirmed);
-            kinds.extend(blockage.and_then(|it| it.obstacle.kind()));
+            let blockage = obstacles.get(&info.node).filter(|blockage| blockage.is_confirmed);
+            kinds.extend(blockage.and_then(|blockage| blockage.obstacle.kind()));
             impacts.push(Impact::of(kinds));
         }
         impacts

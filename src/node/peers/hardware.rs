@@ -20,7 +20,7 @@ use serde::{Deserialize, Serialize};
 use tokio::sync::Semaphore;
 
 use self::local::Local;
-use self::memory::Memory;
+use self::memory::HardwareCache;
 use super::ask::get;
 use crate::serve::route::HARDWARE;
 
@@ -111,12 +111,12 @@ pub(crate) struct Inventory {
     pub(crate) key: NodeKey,
     local: Local,
     /// Only the node of an operator's computer has one.
-    memory: Option<Memory>,
+    memory: Option<HardwareCache>,
     public: Arc<Semaphore>,
 }
 
 impl Inventory {
-    pub(crate) fn new(swarm: SwarmHandle, key: NodeKey, local: Local, memory: Option<Memory>) -> Self {
+    pub(crate) fn new(swarm: SwarmHandle, key: NodeKey, local: Local, memory: Option<HardwareCache>) -> Self {
         Self { swarm, key, local, memory, public: Arc::new(Semaphore::new(MAX_PUBLIC)) }
     }
 
@@ -125,7 +125,12 @@ impl Inventory {
         ensure!(macs.len() <= MAX_MACHINES, "a request is limited to {MAX_MACHINES} machines");
         let mut reports = join_all(macs.iter().map(|mac| self.report(mac))).await;
         let name = move || {
-            name_cards(reports.iter_mut().flat_map(|it| &mut it.hardware).flat_map(|it| &mut it.cards));
+            name_cards(
+                reports
+                    .iter_mut()
+                    .flat_map(|report| &mut report.hardware)
+                    .flat_map(|hardware| &mut hardware.cards),
+            );
             reports
         };
         Ok(tokio::task::spawn_blocking(name).await?)

@@ -1,4 +1,4 @@
-//! Keeps the signed heads in the store, for the next start.
+//! Saves the signed heads in the store, for the node's next start.
 //!
 //! [`HeadWriter`] reads `heads`, and writes no subject. Aborting it loses nothing: nodes exchange the heads again.
 

@@ -90,7 +90,8 @@ pub(crate) async fn public_keys(swarm: &SwarmHandle) -> Vec<[u8; 32]> {
 pub(crate) async fn add_to_status(status: &mut Value, swarm: &SwarmHandle) {
     let identities = all(swarm).await;
     let nodes = swarm.members();
-    let by_mac = nodes.iter().filter_map(|it| Some((Mac(it.mac?).to_string(), identities.get(&it.node)?)));
+    let by_mac =
+        nodes.iter().filter_map(|info| Some((Mac(info.mac?).to_string(), identities.get(&info.node)?)));
     let by_mac: HashMap<String, &Identity> = by_mac.collect();
     let machines = status.get_mut("machines").and_then(Value::as_array_mut).into_iter().flatten();
     for machine in machines.filter_map(Value::as_object_mut) {

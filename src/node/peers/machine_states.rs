@@ -54,7 +54,7 @@ pub(crate) struct MachineState {
     pub(crate) arch: Option<Arch>,
     pub(crate) stage: BootStage,
     pub(crate) failure: Option<Failure>,
-    /// Memory that it offers for roots that other machines run.
+    /// Memory that the machine offers for roots that other machines run.
     pub(crate) spare_mib: u32,
     /// Generation of the settings applied to its system; 0 if none.
     pub(crate) configured: u64,
@@ -99,9 +99,9 @@ pub(crate) struct Attempt {
 #[derive(Debug, Clone)]
 pub(crate) struct KnownState {
     pub(crate) state: MachineState,
-    /// Time since it was written.
+    /// Time since the state was written.
     pub(crate) age: Duration,
-    /// Who signed it.
+    /// The node that signed the state.
     pub(crate) author: NodeId,
 }
 
@@ -367,7 +367,7 @@ pub(crate) fn example_step(mac: Mac, step: Step) -> (NewRecord, Succession) {
     example_change(mac, 0, step)
 }
 
-/// The same for the state with the serial number `change`.
+/// Like [`example_step`], for the state with the serial number `change`.
 #[cfg(test)]
 pub(crate) fn example_change(mac: Mac, change: u64, step: Step) -> (NewRecord, Succession) {
     MachineState { change, step, ..MachineState::default() }.record(mac, None).unwrap()

@@ -21,11 +21,11 @@ use fabric::whole_file;
 use operator::marks::{self, Generations};
 use tokio::time::{Instant, sleep, sleep_until};
 
-use self::rules::{End, Memory};
+use self::rules::{End, EndedMarks};
 use super::machine_states::{self, KnownState, States};
 use crate::subjects::{Reader, Revision, Writer, any_change};
 use crate::supervisor::{OnFailure, Stops, Task};
-use crate::tables::{Contents, News, RecordTable, SwarmView, Topic};
+use crate::tables::{Contents, RecordSubscription, RecordTable, SwarmView, Topic};
 use crate::topic::{self, ENDED_MARKS};
 
 /// Shortest time between two looks at the states: thousands may change at once.
@@ -83,7 +83,7 @@ impl Task for MarkTracker {
 }
 
 /// Waits until the `news` may have a state that ends one of the `open` marks.
-async fn boot_of(open: &Generations, states: &mut Topic<States>, news: &News) {
+async fn boot_of(open: &Generations, states: &mut Topic<States>, news: &RecordSubscription) {
     let ends_mark =
         |(_, KnownState { state, .. })| open.get(&state.name.to_ascii_lowercase()) == Some(&state.booted_at);
     while news.take().is_some_and(|records| !records.iter().filter_map(machine_states::decode).any(ends_mark))
@@ -169,9 +169,9 @@ fn decode(record: Record) -> Option<End> {
 
 /// The node's memory of marks, with its file.
 pub(crate) struct Saved {
-    value: Memory,
+    value: EndedMarks,
     /// What the file has.
-    written: Memory,
+    written: EndedMarks,
     /// `None` if the store is in memory.
     file: Option<PathBuf>,
 }
@@ -179,7 +179,7 @@ pub(crate) struct Saved {
 impl Saved {
     /// Reads the `file`. The memory is empty if there is none, or if it is damaged.
     pub(crate) fn read(file: Option<PathBuf>) -> Self {
-        let mut value = Memory::default();
+        let mut value = EndedMarks::default();
         if let Some(path) = &file {
             match std::fs::read(path).and_then(|bytes| Ok(serde_json::from_slice(&bytes)?)) {
                 Ok(read) => value = read,

@@ -189,8 +189,9 @@ pub(crate) async fn seen(
     // The key with which a machine waited stays listed for a while after it has got its key from the list.
     let is_listed = |node| swarm.heads(|heads| heads.name_of(node).is_some_and(list::is_listed));
     waiting.retain(|machine| {
-        let at_its_place =
-            members.iter().filter(|it| it.mac == machine.mac && machine.address.ip() == it.main_address());
+        let at_its_place = members
+            .iter()
+            .filter(|member| member.mac == machine.mac && machine.address.ip() == member.main_address());
         !at_its_place.map(|member| member.node).any(is_listed)
     });
     MemberPresence {

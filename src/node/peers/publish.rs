@@ -162,7 +162,7 @@ impl Publisher {
         let rest = self.apply(&published.added, turn).await;
         published.extend(rest.map_err(|error| Progress::InForce.explain(error))?);
         if self.has_known_peers.get()
-            || waiting.iter().any(|machine| self.swarm.heads(|it| it.admits(machine.node)))
+            || waiting.iter().any(|machine| self.swarm.heads(|heads| heads.admits(machine.node)))
         {
             let _ = timeout(PEER_TIMEOUT, self.connected.until(|peers| *peers > 0)).await;
         }

@@ -36,7 +36,7 @@ const FIRST_TEST: Duration = Duration::from_secs(5);
 const PACE: Duration = Duration::from_secs(1);
 
 /// A member that this node tests.
-struct Tested {
+struct ProbeTarget {
     tests: Tests,
     due: Instant,
     /// When the last test ended.
@@ -46,7 +46,7 @@ struct Tested {
     is_near: bool,
 }
 
-impl Tested {
+impl ProbeTarget {
     fn passed_before(&self, time: Instant) -> bool {
         self.tests.has_passed && self.last < time
     }
@@ -71,7 +71,7 @@ impl Task for Reach {
     const STOPS: Stops = Stops::First;
 
     async fn run(&mut self) -> anyhow::Result<()> {
-        let mut tested = BTreeMap::<NodeId, Tested>::new();
+        let mut tested = BTreeMap::<NodeId, ProbeTarget>::new();
         let mut suspects = Suspects::new();
         let mut settings = None;
         loop {
@@ -83,29 +83,30 @@ impl Task for Reach {
             let mut targets = self.targets(&members, settings.as_deref());
             let usual = targets.len();
             self.add_suspects(&mut targets, &members, &suspects, &tested, settings.as_deref());
-            tested.retain(|node, _| targets.iter().any(|it| it.node == *node));
+            tested.retain(|node, _| targets.iter().any(|target| target.node == *node));
             for (number, target) in targets.into_iter().enumerate() {
                 let is_second = number >= usual;
                 let is_near = self.options.address.contains(&target.address);
                 let due = if is_second { now } else { now + FIRST_TEST };
-                let it = tested.entry(target.node).or_insert(Tested {
+                let probed = tested.entry(target.node).or_insert(ProbeTarget {
                     tests: Tests::default(),
                     due,
                     last: now,
                     is_second,
                     is_near,
                 });
-                it.is_second = is_second;
+                probed.is_second = is_second;
                 if is_new {
-                    it.tests.reset_pause();
-                    it.due = it.due.min(now + FIRST_TEST);
+                    probed.tests.reset_pause();
+                    probed.due = probed.due.min(now + FIRST_TEST);
                 }
                 // A test that passed before the suspicion began says nothing about it.
-                let is_stale = suspects.get(&target.node).is_some_and(|(_, since)| it.passed_before(*since));
-                if it.due <= now || is_stale {
-                    let pause = it.tests.note(self.tester.test(target).await);
-                    it.due = Instant::now() + pause;
-                    it.last = Instant::now();
+                let is_stale =
+                    suspects.get(&target.node).is_some_and(|(_, since)| probed.passed_before(*since));
+                if probed.due <= now || is_stale {
+                    let pause = probed.tests.note(self.tester.test(target).await);
+                    probed.due = Instant::now() + pause;
+                    probed.last = Instant::now();
                 }
             }
             let reports = self.exchange_reports(verdicts(&tested, &suspects)).await?;
@@ -114,7 +115,7 @@ impl Task for Reach {
                 let since = before.get(&node).map_or_else(Instant::now, |(_, since)| *since);
                 suspects.insert(node, (suspicion, since));
             }
-            let mut wakes: Vec<Instant> = tested.values().map(|it| it.due).collect();
+            let mut wakes: Vec<Instant> = tested.values().map(|target| target.due).collect();
             if suspects != before {
                 wakes.push(Instant::now() + PACE);
             } else if suspects.values().any(|(suspicion, _)| suspicion.lacks_verdicts()) {
@@ -130,9 +131,9 @@ impl Task for Reach {
 }
 
 /// Returns what this node reports: obstacles, and the suspects that have passed its test.
-fn verdicts(tested: &BTreeMap<NodeId, Tested>, suspects: &Suspects) -> Vec<ReachReport> {
+fn verdicts(tested: &BTreeMap<NodeId, ProbeTarget>, suspects: &Suspects) -> Vec<ReachReport> {
     let mut verdicts = Vec::new();
-    for (target, Tested { tests, is_second, is_near, .. }) in tested {
+    for (target, ProbeTarget { tests, is_second, is_near, .. }) in tested {
         if tests.obstacle.is_some() || tests.has_passed && suspects.contains_key(target) {
             let only_confirms = *is_second && !is_near;
             verdicts.push(ReachReport { target: *target, obstacle: tests.obstacle.clone(), only_confirms });
@@ -146,7 +147,7 @@ impl Reach {
         let obstacles = self.obstacles.get();
         let subnet_of = |address| Some(settings?.configuration.subnet_of(address)?.network.address());
         // A blocked node says that it boots no machines.
-        let serves = |it: &MemberInfo| it.boots || obstacles.contains_key(&it.node);
+        let serves = |info: &MemberInfo| info.boots || obstacles.contains_key(&info.node);
         targets(
             self.options.address,
             &members.iter().map(|member| &member.info).collect::<Vec<_>>(),
@@ -161,7 +162,7 @@ impl Reach {
         targets: &mut Vec<&'a MemberInfo>,
         members: &'a [Member],
         suspects: &Suspects,
-        tested: &BTreeMap<NodeId, Tested>,
+        tested: &BTreeMap<NodeId, ProbeTarget>,
         settings: Option<&ActiveSettings>,
     ) {
         if suspects.is_empty() {
@@ -171,7 +172,7 @@ impl Reach {
         let subnet_of = |address| Some(settings?.configuration.subnet_of(address)?.network.address());
         let mut all: Vec<Ipv4Addr> = members.iter().map(|member| member.info.address).collect();
         all.sort();
-        let near: Vec<Ipv4Addr> = all.iter().copied().filter(|it| own.contains(it)).collect();
+        let near: Vec<Ipv4Addr> = all.iter().copied().filter(|address| own.contains(address)).collect();
         let mut sizes = HashMap::<Option<Ipv4Addr>, usize>::new();
         for address in &all {
             *sizes.entry(subnet_of(*address)).or_default() += 1;
@@ -188,7 +189,7 @@ impl Reach {
                 mates + witnesses::between(&all, own.addr(), info.address)
             };
             let has_begun = tested.contains_key(&info.node);
-            let is_usual = targets.iter().any(|it| it.node == info.node);
+            let is_usual = targets.iter().any(|target| target.node == info.node);
             if !is_usual && (has_begun || witnesses::is_asked(suspicion, rank, is_near, since.elapsed())) {
                 asked.push((rank, info));
             }
@@ -204,7 +205,7 @@ impl Reach {
         let had_verdicts = reports.insert(self.options.node, own.clone()).is_some_and(|old| !old.is_empty());
         reports.retain(|_, verdicts| !verdicts.is_empty());
         let live = if reports.is_empty() { Arc::default() } else { self.swarm.members() };
-        let names: HashMap<NodeId, &str> = live.iter().map(|it| (it.node, it.name.as_str())).collect();
+        let names: HashMap<NodeId, &str> = live.iter().map(|info| (info.node, info.name.as_str())).collect();
         reports.retain(|author, _| names.contains_key(author));
         let obstacles = witnesses::obstacles(&reports, &names);
 
@@ -220,6 +221,10 @@ impl Reach {
     }
 
     async fn is_published(&self, value: &[u8]) -> bool {
-        self.reports.records().await.iter().any(|it| it.author == self.options.node && it.value == value)
+        self.reports
+            .records()
+            .await
+            .iter()
+            .any(|record| record.author == self.options.node && record.value == value)
     }
 }

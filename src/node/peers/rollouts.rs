@@ -47,9 +47,9 @@ const RETRY: Duration = Duration::from_secs(2);
 const READ_TIMEOUT: Duration = Duration::from_secs(3);
 
 /// The ids of the rollouts that members have paused.
-pub(crate) struct Holds(BTreeSet<Vec<u8>>);
+pub(crate) struct PausedRollouts(BTreeSet<Vec<u8>>);
 
-impl Contents for Holds {
+impl Contents for PausedRollouts {
     const TOPIC: u8 = topic::HOLDS;
 
     fn decode(records: Vec<Record>) -> Self {
@@ -64,7 +64,7 @@ pub(crate) struct RolloutTracker {
     pub(crate) nodes: Reader<Arc<[MemberInfo]>>,
     pub(crate) heads: Reader<Revision>,
     pub(crate) states: Topic<States>,
-    pub(crate) holds: Topic<Holds>,
+    pub(crate) holds: Topic<PausedRollouts>,
     pub(crate) rollouts: Writer<Rollouts>,
 }
 
@@ -175,7 +175,7 @@ impl RolloutTracker {
     /// Notes which rollouts members have paused. Holds are ignored in an open fabric, where anyone could send them.
     async fn learn_holds(&self, known: &mut Rollouts) {
         if self.private {
-            let Holds(held) = self.holds.read().await;
+            let PausedRollouts(held) = self.holds.read().await;
             for known in known.by_scope.values_mut() {
                 known.is_held = held.contains(known.object.0.as_bytes().as_slice());
             }
@@ -205,7 +205,8 @@ pub(crate) fn current(rollouts: &Reader<Rollouts>, swarm: &SwarmHandle) -> Rollo
 /// Whether the tracker has read each of the `signed` rollouts.
 fn has_read(known: &Rollouts, signed: &BTreeMap<Scope, ObjectId>) -> bool {
     signed.iter().all(|(scope, object)| {
-        known.ignored.contains(object) || known.by_scope.get(scope).is_some_and(|it| it.object == *object)
+        known.ignored.contains(object)
+            || known.by_scope.get(scope).is_some_and(|current| current.object == *object)
     })
 }
 
@@ -217,7 +218,7 @@ pub(crate) struct RolloutRequests {
     pub(crate) members: Reader<Arc<[Member]>>,
     pub(crate) rollouts: Reader<Rollouts>,
     pub(crate) settings: Reader<Option<Shared<ActiveSettings>>>,
-    pub(crate) holds: Topic<Holds>,
+    pub(crate) holds: Topic<PausedRollouts>,
     pub(crate) states: Topic<States>,
 }
 
@@ -234,7 +235,7 @@ impl RolloutRequests {
         let hold = topic::record(topic::HOLDS, key.clone(), Vec::new());
         self.holds.write(vec![hold]).await?;
         self.holds.notify();
-        let is_held = |known: &Rollouts| known.by_scope.get(scope).is_some_and(|it| it.is_held);
+        let is_held = |known: &Rollouts| known.by_scope.get(scope).is_some_and(|current| current.is_held);
         let _ = timeout(READ_TIMEOUT, self.rollouts.until(is_held)).await;
         Ok(Reach::new(&self.swarm, self.holds.confirm(key).await))
     }

@@ -145,8 +145,10 @@ impl PeerSearch {
             let settings = self.settings.known().await;
             let subnet_of = |at: &SocketAddrV4| Some(settings.configuration.subnet_of(*at.ip())?.network);
             let live: BTreeSet<_> = self.live().iter().chain([&self.own]).filter_map(subnet_of).collect();
-            let lost =
-                known.addresses().iter().filter(|at| subnet_of(at).is_some_and(|it| !live.contains(&it)));
+            let lost = known
+                .addresses()
+                .iter()
+                .filter(|at| subnet_of(at).is_some_and(|subnet| !live.contains(&subnet)));
             let lost: Vec<_> = lost.copied().collect();
             if lost.is_empty() {
                 members.changed().await;
@@ -192,7 +194,8 @@ impl PeerSearch {
     async fn dial(&self, addresses: Vec<SocketAddrV4>) {
         for at in addresses.into_iter().filter(|at| *at != self.own) {
             let settings = self.settings.get();
-            let theirs = settings.map_or(self.families, |it| it.configuration.families_at(*at.ip()));
+            let theirs =
+                settings.map_or(self.families, |settings| settings.configuration.families_at(*at.ip()));
             for address in reachable(self.families, theirs, *at.ip()) {
                 self.swarm.try_address((address, at.port()).into()).await;
                 sleep(DIAL_PACE).await;
@@ -206,7 +209,8 @@ impl PeerSearch {
 
     fn fixed(&self) -> Vec<SocketAddrV4> {
         let Some(settings) = self.settings.get() else { return Vec::new() };
-        let addresses = settings.configuration.names().flat_map(|it| settings.configuration.addresses_of(it));
+        let addresses =
+            settings.configuration.names().flat_map(|name| settings.configuration.addresses_of(name));
         spread(addresses.map(|address| SocketAddrV4::new(*address, self.own.port())))
     }
 }

@@ -24,7 +24,7 @@ use tokio::net::TcpStream;
 use tokio::sync::Notify;
 use tokio::time::{Instant, sleep, timeout};
 
-use self::rules::{Load, Measured, Next, SpeedResult, Suspicion, WITNESSES};
+use self::rules::{Load, Measured, Next, SpeedResult, SpeedWatch, WITNESSES};
 use crate::serve::route::SPEED_TEST;
 use crate::subjects::{Fault, FaultOutput, Link, Member, Options, Reader};
 use crate::supervisor::{OnFailure, Stops, Task};
@@ -85,7 +85,7 @@ impl Task for Speed {
     const STOPS: Stops = Stops::First;
 
     async fn run(&mut self) -> anyhow::Result<()> {
-        let mut suspicion = Suspicion::default();
+        let mut suspicion = SpeedWatch::default();
         let mut pause = FIRST_RETEST;
         loop {
             if self.speed_fault.get().is_none() {
@@ -106,7 +106,7 @@ impl Task for Speed {
 
 impl Speed {
     /// Watches what the node sends until a test finds it slow. Returns its rate.
-    async fn until_slow(&self, suspicion: &mut Suspicion) -> u64 {
+    async fn until_slow(&self, suspicion: &mut SpeedWatch) -> u64 {
         self.requested.notified().await;
         loop {
             let load = self.load().await;

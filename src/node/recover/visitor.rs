@@ -28,7 +28,7 @@ use tokio_util::sync::CancellationToken;
 
 use crate::topic;
 use crate::transfer::bulk::StoredRuns;
-use crate::transfer::distant::Distant;
+use crate::transfer::distant::DistantFetcher;
 
 /// Timeout of the TCP connection, and then of the first greeting.
 const JOIN_TIMEOUT: Duration = Duration::from_secs(15);
@@ -36,10 +36,10 @@ const JOIN_TIMEOUT: Duration = Duration::from_secs(15);
 const LEAVE_TIMEOUT: Duration = Duration::from_secs(3);
 
 /// A temporary node.
-pub(crate) struct Visitor {
+pub(crate) struct TemporaryNode {
     pub(crate) swarm: SwarmHandle,
     pub(crate) exchange: ExchangeHandle,
-    pub(crate) distant: Distant,
+    pub(crate) distant: DistantFetcher,
     /// The number of connected peers.
     pub(crate) peers: watch::Receiver<usize>,
     /// Why the first peer does not accept this node.
@@ -49,7 +49,7 @@ pub(crate) struct Visitor {
     stop: CancellationToken,
 }
 
-impl Visitor {
+impl TemporaryNode {
     /// Joins the swarm of the node at `peer`, and returns when that node has accepted it.
     pub(crate) async fn join(fabric: &Fabric, operator: &Operator, peer: SocketAddr) -> anyhow::Result<Self> {
         let probe = match timeout(JOIN_TIMEOUT, TcpStream::connect(peer)).await {
@@ -135,7 +135,7 @@ impl Visitor {
         let (count, peers) = watch::channel(0);
         let (refused, refusals) = mpsc::channel(1);
         tokio::spawn(follow(peering, count, refused));
-        let distant = Distant { swarm: swarm.clone(), exchange: exchange.clone(), key };
+        let distant = DistantFetcher { swarm: swarm.clone(), exchange: exchange.clone(), key };
         Ok(Self { swarm, exchange, distant, peers, refusals, withdrawal, stop })
     }
 
@@ -147,7 +147,7 @@ impl Visitor {
         }
     }
 
-    /// Withdraws its membership, also in `heads`, and stops.
+    /// Withdraws this node's membership, also in `heads`, and stops the node.
     pub(crate) async fn leave(mut self, heads: Option<&mut Heads>) {
         if let Some(withdrawal) = self.withdrawal.take() {
             // These fail if the operator's key has just been revoked, which ends the membership too.

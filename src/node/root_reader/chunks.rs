@@ -199,7 +199,7 @@ impl Chunks {
     /// Returns the end of the chunks to request for a read of `chunks`.
     fn ahead(&self, chunks: &Range<u32>, remote: &Remote) -> u32 {
         let (start, end) =
-            self.index.byte_range(chunks.clone().into()).map_or((0, 0), |it| (it.start, it.end));
+            self.index.byte_range(chunks.clone().into()).map_or((0, 0), |range| (range.start, range.end));
         let ahead = (remote.sequence_before(chunks.start) / 4).min(MAX_AHEAD);
         let end = (end.min(start + MAX_AHEAD) + ahead).min(self.size());
         self.index.covering(start..end).chunks().end.max(chunks.start + 1)
@@ -226,7 +226,8 @@ impl Chunks {
             let mut waits = self.waits.lock();
             if waits.printed.is_none_or(|printed| printed.elapsed() >= REPEAT) {
                 waits.printed = Some(Instant::now());
-                let nodes = self.files.holders().iter().map(|it| it.address).collect::<HashSet<_>>().len();
+                let nodes =
+                    self.files.holders().iter().map(|holder| holder.address).collect::<HashSet<_>>().len();
                 log::error(&format!(
                     "a read of the root has waited {} s for byte {offset} of the image, which no node sends \
                      ({nodes} known): check the network, and that a node with the whole image runs",

@@ -8,14 +8,14 @@ use fabric::content::BlobIndex;
 use machine::lazy_root::{Holder, LazyFiles};
 
 use super::log;
-use crate::transfer::direct::Direct;
+use crate::transfer::direct::DirectDownloader;
 
 /// How often the agent's list is read at most.
 const RELOAD: Duration = Duration::from_millis(500);
 
 pub(super) struct Remote {
     files: LazyFiles,
-    direct: Direct,
+    direct: DirectDownloader,
     loaded: Option<Instant>,
     /// The chunk after the last one that arrived, and the bytes that have arrived in a row up to it.
     sequence: (u32, u64),
@@ -23,7 +23,7 @@ pub(super) struct Remote {
 
 impl Remote {
     pub(super) fn new(files: LazyFiles) -> Self {
-        Self { files, direct: Direct::default(), loaded: None, sequence: (0, 0) }
+        Self { files, direct: DirectDownloader::default(), loaded: None, sequence: (0, 0) }
     }
 
     /// Returns the bytes that have arrived in a row, if `chunk` continues them.

@@ -139,7 +139,7 @@ impl BootServices {
 
     /// Describes what clients get from the node at `address`.
     async fn describe_dhcp(&self, address: Ipv4Addr) -> &'static str {
-        let authority = self.settings.get().and_then(|it| it.configuration.authority_at(address));
+        let authority = self.settings.get().and_then(|settings| settings.configuration.authority_at(address));
         let has_yielded = match self.services.get().dhcp {
             Some(dhcp) => dhcp.handle.site_offer().await.is_ok_and(|offer| offer.is_some()),
             None => false,
@@ -191,7 +191,8 @@ impl BootServices {
         let site_server = remembered.filter(|offer| self.options.address.contains(&offer.address));
         let config = Config { site_server, takeovers, ..identity.config(&settings, self.http.port()) };
         // If the standing changes meanwhile, the task `fitness` corrects it as soon as the service has started.
-        let standing = if self.is_stopped() { Standing::Silent } else { self.fitness.read(|it| it.standing) };
+        let standing =
+            if self.is_stopped() { Standing::Silent } else { self.fitness.read(|fitness| fitness.standing) };
         let (handle, output) = dhcp::start(nics, config, standing, sockets, &self.swarm, &self.steps, stop)?;
         tasks.spawn(output);
         handle.merge(std::mem::take(&mut self.inherited)).await?;

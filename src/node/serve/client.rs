@@ -29,24 +29,24 @@ use crate::subjects::{KnownRelease, Rollouts, Shared};
 
 /// A machine that requests a script or a loader, and what it boots next.
 pub(super) struct BootClient {
-    /// The protocol of its request.
+    /// The protocol of the client's request.
     pub(super) service: Service,
-    /// Its number, and the address that it asks from.
+    /// The client's number, and the address that it asks from.
     pub(super) address: Ipv4Addr,
     pub(super) source: IpAddr,
     /// This node's HTTP service, as the client's script names it.
     pub(super) server: SocketAddr,
     pub(super) arch: Arch,
     pub(super) machine: Machine,
-    /// What it boots next, or why this node cannot say that.
+    /// What the client boots next, or why this node cannot say that.
     pub(super) boot: anyhow::Result<Boot>,
-    /// Whether that is a foreign image or the local disk. While a part of the heads is missing, this is a guess.
+    /// Whether `boot` is a foreign image or the local disk. While a part of the heads is missing, this is a guess.
     pub(super) is_foreign: bool,
-    /// The release of that boot, if this node knows it.
+    /// The release of `boot`, if this node knows it.
     pub(super) release: Option<Shared<KnownRelease>>,
-    /// The release that it would boot on arm64, if its request does not show the architecture.
+    /// The release that the client would boot on arm64, if its request does not show the architecture.
     pub(super) release_on_arm64: Option<Shared<KnownRelease>>,
-    /// Its kernel arguments in the settings that go in waves, if this is the reboot of its turn.
+    /// The client's kernel arguments in the candidate settings, if this is the reboot of its turn in their rollout.
     pub(super) candidate_args: Option<String>,
     /// The order for one boot that names the release.
     pub(super) order: Option<Hash>,
@@ -58,7 +58,7 @@ pub(super) struct BootClient {
 pub(super) struct Machine {
     pub(super) known_by: KnownBy,
     pub(super) mac: Option<Mac>,
-    /// Its name in the configuration.
+    /// The machine's name in the configuration.
     pub(super) name: Option<String>,
 }
 

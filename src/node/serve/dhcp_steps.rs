@@ -1,4 +1,4 @@
-//! The DHCP steps of some stages, for a task that acts on them.
+//! Lets a task subscribe to the DHCP steps of chosen stages.
 //!
 //! Each such task has its own queue, so a flood of other steps or of events costs it none.
 

@@ -122,17 +122,17 @@ impl NodeFiles {
         let Some(settings) = settings else {
             return wait(
                 "this node does not know the fabric's settings yet",
-                &self.some_nodes(&client, |it| it.boots),
+                &self.some_nodes(&client, |node| node.boots),
             );
         };
         self.foreign_clients.modify(|clients| clients.end(client.address.into()));
         if self.must_identify_itself(&client, &settings.configuration) {
-            return identify_script(&base, &self.some_nodes(&client, |it| it.boots));
+            return identify_script(&base, &self.some_nodes(&client, |node| node.boots));
         }
         let recipient = self.recipient(&settings, &client);
         let boot = match &client.boot {
             Ok(boot) => boot,
-            Err(why) => return wait(&why.to_string(), &self.some_nodes(&client, |it| it.boots)),
+            Err(why) => return wait(&why.to_string(), &self.some_nodes(&client, |node| node.boots)),
         };
         let Some(id) = boot.release.filter(|_| !client.is_foreign) else {
             let kernel_args = settings.configuration.kernel_args(client.machine.name.as_deref());
@@ -145,13 +145,13 @@ impl NodeFiles {
                     others.pop();
                     only_as_last_resort(&guard(script), &others)
                 }
-                Err(why) => wait(&why.to_string(), &self.some_nodes(&client, |it| it.boots)),
+                Err(why) => wait(&why.to_string(), &self.some_nodes(&client, |node| node.boots)),
             };
         };
         let Some(current) = &client.release else {
             // A node that runs the release has its kernel. Other nodes have it unless they are sick.
-            let mut others = self.some_nodes(&client, |it| it.release == Some(id));
-            others.extend(self.some_nodes(&client, |it| it.boots && it.release != Some(id)));
+            let mut others = self.some_nodes(&client, |node| node.release == Some(id));
+            others.extend(self.some_nodes(&client, |node| node.boots && node.release != Some(id)));
             return wait("this node is downloading the kernel of this machine's image", &others);
         };
         guard(self.render(current, &recipient, Dialect::Ipxe))
@@ -250,7 +250,8 @@ impl NodeFiles {
     /// The choice is random, so that two nodes which cannot boot a machine do not pass it back and forth for ever.
     fn some_nodes(&self, client: &BootClient, wanted: impl Fn(&MemberInfo) -> bool) -> Vec<SocketAddr> {
         let members = self.members.get();
-        let found = members.iter().map(|member| &member.info).filter(|it| it.http_port != 0 && wanted(it));
+        let found =
+            members.iter().map(|member| &member.info).filter(|info| info.http_port != 0 && wanted(info));
         let services = found.filter_map(|member| service_for_clients(member, client.source));
         let mut chosen = fastrand::choose_multiple(services, MAX_REFERRALS);
         fastrand::shuffle(&mut chosen);

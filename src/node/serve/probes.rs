@@ -1,4 +1,4 @@
-//! The files that loaders and installers only try. They go on without them, so a miss is no failure.
+//! The optional files that loaders and installers probe for. They continue without them, so a miss is no failure.
 
 /// How the names of such files begin: those of iPXE, of shim, and GRUB's for one machine or one network.
 const STARTS: [&str; 4] = ["autoexec.ipxe", "revocations", "shim_certificate", "grub.cfg-"];

@@ -78,7 +78,7 @@ pub(crate) enum Failure {
 impl Failure {
     pub(crate) const ALL: [Self; 4] = [Self::NeedsBios, Self::NeedsUefi, Self::Program, Self::Disk];
 
-    /// Returns its name in the route.
+    /// Returns the failure's name in the route.
     pub(crate) fn word(self) -> &'static str {
         match self {
             Self::NeedsBios => "needs-bios",
@@ -88,7 +88,7 @@ impl Failure {
         }
     }
 
-    /// Returns it for a console and for the status.
+    /// Describes the failure for a console and for the status.
     pub(crate) fn text(self) -> &'static str {
         match self {
             Self::NeedsBios => "the image needs a BIOS, and the machine has UEFI",
@@ -153,7 +153,7 @@ impl<'a> Route<'a> {
             ("started", _) => Foreign::Started,
             (_, Some(("files", name))) => Foreign::File(name),
             (_, Some(("failed", why))) => {
-                Foreign::Failed(Failure::ALL.into_iter().find(|it| it.word() == why)?)
+                Foreign::Failed(Failure::ALL.into_iter().find(|failure| failure.word() == why)?)
             }
             _ => return None,
         };

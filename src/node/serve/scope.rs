@@ -1,4 +1,4 @@
-//! Says which machines this node boots beside another DHCP server, where other people's computers are.
+//! Reports which machines this node boots on a network that has another DHCP server, and other people's computers.
 //!
 //! [`Scope`] reads the node's events, DHCP steps, `settings`, `services` and `fitness`. It writes no subject.
 

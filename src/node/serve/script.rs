@@ -196,8 +196,8 @@ impl Script<'_> {
             let next =
                 if n + 1 < peers.len() { format!("r{round}p{}", n + 1) } else { format!("r{round}end") };
             let _ = writeln!(text, ":r{round}p{n}\nset base http://{peer}/boot/{}", self.release);
-            let is_patient = prefers_mates && round == WAITING_ROUND && n == waits_at;
-            let wait = if is_patient { RACK_WAIT } else { wait_at(round, n == waits_at) };
+            let waits_for_rack = prefers_mates && round == WAITING_ROUND && n == waits_at;
+            let wait = if waits_for_rack { RACK_WAIT } else { wait_at(round, n == waits_at) };
             let _ = writeln!(text, "set wait {}\nset next {next}\ngoto load", wait.as_secs());
         }
         let _ = writeln!(text, ":r{round}end");

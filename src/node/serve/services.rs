@@ -44,7 +44,7 @@ pub(crate) struct Http {
     pub(crate) at: SocketAddrV4,
     /// The kinds of addresses that it listens on.
     pub(crate) families: Families,
-    /// Its files.
+    /// The files that the service serves.
     pub(crate) files: Arc<dyn BootFiles>,
     /// A layer between TCP and HTTP, such as TLS.
     pub(crate) wrapper: Option<Arc<dyn Wrapper>>,

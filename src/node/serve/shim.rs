@@ -63,6 +63,6 @@ impl NodeFiles {
         self.catalog
             .settings
             .get()
-            .is_some_and(|it| it.configuration.loader_files().into_iter().any(is_other))
+            .is_some_and(|settings| settings.configuration.loader_files().into_iter().any(is_other))
     }
 }

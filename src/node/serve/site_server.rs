@@ -27,14 +27,16 @@ impl SiteServer {
     /// Returns the offer that the NIC `mac` remembers, unless operators have asked for more `takeovers` since.
     #[must_use]
     pub(crate) fn offer(store: &Path, mac: Mac, takeovers: u64) -> Option<ServerOffer> {
-        Self::read(store).filter(|known| known.mac == mac && known.takeovers >= takeovers).map(|it| it.offer)
+        Self::read(store)
+            .filter(|known| known.mac == mac && known.takeovers >= takeovers)
+            .map(|known| known.offer)
     }
 
     fn read(store: &Path) -> Option<Self> {
         serde_json::from_slice(&std::fs::read(store.join(SITE_SERVER)).ok()?).ok()
     }
 
-    /// Writes it into the directory of a `store`, unless it is there.
+    /// Saves this server in the directory of a `store`, unless it is saved already.
     ///
     /// # Errors
     /// If the file cannot be written. The old one then stays.

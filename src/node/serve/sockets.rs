@@ -40,7 +40,7 @@ pub(crate) enum SocketRole {
     BulkIpv6,
     /// Keeps users from the swarm's port while no process listens there. libp2p binds its own sockets.
     Swarm,
-    /// The same for the node's second address.
+    /// Like [`Self::Swarm`], for the node's second address.
     SwarmIpv6,
     /// The socket of the TFTP service.
     Tftp,
@@ -51,7 +51,7 @@ pub(crate) enum SocketRole {
 }
 
 impl SocketRole {
-    /// Whether it is a socket of the boot services, which are bound to an interface.
+    /// Whether the socket belongs to the boot services, which are bound to an interface.
     pub(crate) fn is_for_boot(self) -> bool {
         matches!(self, Self::Tftp | Self::Dhcp | Self::DhcpBoot)
     }

@@ -34,14 +34,14 @@ pub(super) struct FamilyWatch {
     pub(super) settings: Reader<Option<Shared<ActiveSettings>>>,
     pub(super) phase: Reader<Phase>,
     pub(super) link: Reader<Link>,
-    /// Publications hold it for reading.
+    /// Each publication holds this lock for reading.
     pub(super) restart: Arc<RwLock<()>>,
 }
 
 /// A change of a node's addresses. Its interface has the new ones already.
 pub(super) struct AddressChange {
     pub(super) families: Families,
-    /// Those that the interface lacked.
+    /// The addresses that the interface lacked.
     added: Vec<IpNet>,
     configuration: Arc<Configuration>,
     _no_publication: OwnedRwLockWriteGuard<()>,
@@ -108,7 +108,7 @@ impl FamilyWatch {
         let mut added = Vec::new();
         let mut attempt = || {
             for address in
-                families.on_link(self.options.address).into_iter().filter(|it| !in_use.contains(it))
+                families.on_link(self.options.address).into_iter().filter(|address| !in_use.contains(address))
             {
                 if add_if_missing(&interface, address, self.options.role)? {
                     added.push(address);

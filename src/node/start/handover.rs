@@ -57,7 +57,7 @@ pub(crate) struct Handover {
 /// The process of a successor.
 pub(crate) struct Process {
     id: Pid,
-    /// Its file in `/proc`. Reading fails after its end, even if another process has got the id.
+    /// The process's `stat` file in `/proc`. Reading fails after its end, even if another process has got the id.
     stat: File,
 }
 
@@ -73,7 +73,7 @@ impl Process {
         if id == Pid::this() { None } else { Some(Self { id, stat }) }
     }
 
-    /// Kills it. Returns false if it had ended, or belongs to another user.
+    /// Kills the process. Returns false if it had ended, or belongs to another user.
     fn kill(&self) -> bool {
         self.stat.read_at(&mut [0], 0).is_ok() && kill(self.id, Signal::SIGKILL).is_ok()
     }

@@ -76,7 +76,7 @@ mod tests {
     #[test]
     fn the_fixed_address_comes_first_if_the_machine_is_in_its_subnet() {
         let [fixed, near, far] =
-            ["10.77.0.10/22", "10.77.3.6/22", "10.88.0.5/24"].map(|it| it.parse().unwrap());
+            ["10.77.0.10/22", "10.77.3.6/22", "10.88.0.5/24"].map(|text| text.parse().unwrap());
         assert_eq!(preferred(Some(fixed), None), [fixed]);
         assert_eq!(preferred(Some(fixed), Some(fixed)), [fixed]);
         assert_eq!(preferred(Some(fixed), Some(near)), [fixed, near]);

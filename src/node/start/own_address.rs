@@ -158,7 +158,7 @@ impl AddressChooser<'_> {
         // A router may have given the interface another address in the prefix of a subnet.
         let prefixes: Vec<_> = ipv6::addresses(&interface.name).into_iter().map(Prefix::of).collect();
         let is_on_link =
-            |subnet: &&Subnet| !self.has_ipv4 && subnet.ipv6.is_some_and(|it| prefixes.contains(&it));
+            |subnet: &&Subnet| !self.has_ipv4 && subnet.ipv6.is_some_and(|prefix| prefixes.contains(&prefix));
         let subnet = subnet.or_else(|| configuration.subnets().find(is_on_link));
         let has_own = self.config.address.is_none()
             && present.iter().any(|own| configuration.link().network.contains(own.addr()));

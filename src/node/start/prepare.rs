@@ -332,7 +332,7 @@ async fn choose_address(
         config,
         configuration,
         has_ipv4,
-        preferred: of_installed.map_or_default(|it| installed::addresses(config, it)),
+        preferred: of_installed.map_or_default(|configuration| installed::addresses(config, configuration)),
         sockets: sockets.copy_dhcp().context("cannot duplicate a socket")?,
         node: dhcp::member_id(node),
         fabric: *FabricTag::of(config.trust_root.as_bytes()).as_bytes(),

@@ -73,7 +73,11 @@ mod tests {
             (None, &[machine], &[], &[]),
         ] {
             let own = Vec::from_iter(own.map(|own| own.parse().unwrap()));
-            assert_eq!(witnesses(&own, named, known, |it| it.octets()[0] == 10), expected, "{own:?}");
+            assert_eq!(
+                witnesses(&own, named, known, |address| address.octets()[0] == 10),
+                expected,
+                "{own:?}"
+            );
         }
     }
 }

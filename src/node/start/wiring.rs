@@ -39,7 +39,7 @@ use crate::peers::diagnostics::journal::{Journal, Recorder};
 use crate::peers::diagnostics::{self, Collector};
 use crate::peers::hardware::Inventory;
 use crate::peers::hardware::local::Local;
-use crate::peers::hardware::memory::Memory;
+use crate::peers::hardware::memory::HardwareCache;
 use crate::peers::members::OwnFacts;
 use crate::peers::settings::activate;
 use crate::serve::own_files::OwnFiles;
@@ -93,7 +93,7 @@ pub(super) async fn start(mut startup: Startup, events: &Events) -> anyhow::Resu
     let (swarm, exchange, peering, bulk) =
         start_swarm(&mut startup, &store, &own, (&me, swarm_port, heads), &bounds, events, &stop).await?;
     let topics = Topics::new(Arc::new(swarm.clone()));
-    let memory = options.role.is_operator().then(|| Memory::in_store(store.path()));
+    let memory = options.role.is_operator().then(|| HardwareCache::in_store(store.path()));
     let inventory = Inventory::new(swarm.clone(), startup.key.clone(), hardware.clone(), memory);
     let boot_logs = BootLogs { swarm: swarm.clone(), key: startup.key.clone(), stored: own.boot_logs };
     let collector = Collector {

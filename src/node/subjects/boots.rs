@@ -19,7 +19,7 @@ pub(crate) const BOOT: Duration = Duration::from_secs(600);
 pub(crate) struct Boot {
     pub(crate) class: String,
     pub(crate) address: Option<Ipv4Addr>,
-    /// Its last step, for people: a DHCP message, a stage, or a failure.
+    /// The boot's last step, for people: a DHCP message, a stage, or a failure.
     pub(crate) step: String,
     /// Whether the machine has loaded a kernel. If so, the next DISCOVER from its firmware starts a new boot.
     pub(crate) has_kernel: bool,
@@ -113,18 +113,18 @@ impl Boots {
 /// A machine that boots from this node.
 #[derive(Debug, Clone, Serialize, Deserialize)]
 pub struct BootStatus {
-    /// Its MAC address.
+    /// The machine's MAC address.
     pub mac: String,
-    /// Its DHCP client class.
+    /// The machine's DHCP client class.
     pub class: String,
-    /// Its address.
+    /// The machine's address.
     pub address: Option<Ipv4Addr>,
-    /// Its last step: a DHCP message, or a stage of the event `boot-stage`.
+    /// The boot's last step: a DHCP message, or a stage of the event `boot-stage`.
     pub stage: String,
     /// Bytes of boot files sent to it.
     pub bytes: u64,
     /// Seconds from the first packet of its latest boot to its last step.
     pub seconds: u64,
-    /// Seconds since its last step.
+    /// Seconds since the boot's last step.
     pub idle_seconds: u64,
 }

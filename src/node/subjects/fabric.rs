@@ -26,7 +26,7 @@ pub(crate) const NOT_KNOWN: &str = "the fabric's settings are not known yet: try
 /// A node that the swarm sees.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct Member {
-    /// What it reports.
+    /// What the member reports about itself.
     pub(crate) info: MemberInfo,
 }
 
@@ -194,9 +194,12 @@ impl Releases {
     /// Returns the loader `name`. Images that only have the default one come last: an operator may have replaced it.
     pub(crate) fn loader(&self, name: &str) -> Option<BlobRef> {
         let all = self.all();
-        let found =
-            all.values().filter_map(|it| Some((&it.release, *secure_boot::loader(&it.release, name)?)));
-        found.min_by_key(|(it, _)| (foreign::is_release(it), it.arch != Arch::X86_64)).map(|(_, blob)| blob)
+        let found = all
+            .values()
+            .filter_map(|known| Some((&known.release, *secure_boot::loader(&known.release, name)?)));
+        found
+            .min_by_key(|(release, _)| (foreign::is_release(release), release.arch != Arch::X86_64))
+            .map(|(_, blob)| blob)
     }
 
     pub(crate) fn all(&self) -> ReleaseMap {
@@ -211,9 +214,9 @@ impl Releases {
 pub(crate) struct KnownRollout {
     pub(crate) object: ObjectId,
     pub(crate) rollout: Arc<Rollout>,
-    /// Whether a member has paused it.
+    /// Whether a member has paused the rollout.
     pub(crate) is_held: bool,
-    /// Whether its head has replaced one that its signer did not know.
+    /// Whether the rollout's head has replaced one that its signer did not know.
     pub(crate) in_conflict: bool,
 }
 

@@ -97,7 +97,7 @@ pub(crate) enum Fault {
     },
     /// A DHCP server refuses the node's address.
     LeaseRefused {
-        /// That server.
+        /// The server that refuses the address.
         server: Ipv4Addr,
     },
     /// The lease of the node's address has ended, and no server answers.

@@ -125,7 +125,7 @@ pub(crate) struct OwnStep {
     pub(crate) step: Option<Step>,
     /// The failure that the machine reports; empty if there is none.
     pub(crate) why: String,
-    /// Its kind.
+    /// The kind of the failure in `why`.
     pub(crate) trouble: Option<rollout::upgrade::Trouble>,
     /// Why the machine's last drain was busy.
     pub(crate) busy: String,

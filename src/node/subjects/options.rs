@@ -226,9 +226,9 @@ mod tests {
     #[test]
     fn flags_become_a_role_and_reach_a_successor_unchanged() {
         for (volatile, awaits_disk) in [(false, false), (true, false), (true, true)] {
-            let options = Options::example(Origin::FirstStage, |it| {
-                it.volatile = volatile;
-                it.awaits_disk = awaits_disk;
+            let options = Options::example(Origin::FirstStage, |options| {
+                options.volatile = volatile;
+                options.awaits_disk = awaits_disk;
             });
             assert_eq!(
                 (options.role.stores_in_memory(), options.role.awaits_disk()),
@@ -240,9 +240,9 @@ mod tests {
                 (volatile, awaits_disk, "bond0")
             );
         }
-        let laptop = Options::example(Origin::Operator, |it| {
-            it.configures = false;
-            it.mac = "00:01".into();
+        let laptop = Options::example(Origin::Operator, |options| {
+            options.configures = false;
+            options.mac = "00:01".into();
         });
         assert_eq!((laptop.role.owns_machine(), laptop.mac, laptop.mac_address()), (false, None, "00:01"));
     }

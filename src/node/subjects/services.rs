@@ -23,9 +23,9 @@ pub(crate) struct Services {
     pub(crate) http: Option<Shared<HttpCounters>>,
     /// The port of the HTTP service.
     pub(crate) http_port: u16,
-    /// Why that is not the configured one.
+    /// Why `http_port` is not the configured port.
     pub(crate) port_problem: Option<String>,
-    /// That port, and the earlier ones that are still open.
+    /// The current HTTP port, and the earlier ones that are still open.
     pub(crate) open_http_ports: Vec<u16>,
     /// Why the node lacks an address that the configuration gives it.
     pub(crate) address_problem: Option<String>,

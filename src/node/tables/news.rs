@@ -18,12 +18,12 @@ type Inbox = Mutex<Option<Vec<Record>>>;
 pub(super) struct Subscribers(Mutex<Vec<Weak<Inbox>>>);
 
 impl Subscribers {
-    pub(super) fn add(&self, table: Arc<dyn RecordTable>) -> News {
+    pub(super) fn add(&self, table: Arc<dyn RecordTable>) -> RecordSubscription {
         let inbox = Arc::default();
         let mut inboxes = self.0.lock();
         inboxes.retain(|inbox| inbox.strong_count() > 0);
         inboxes.push(Arc::downgrade(&inbox));
-        News { inbox, table }
+        RecordSubscription { inbox, table }
     }
 
     /// Gives each task a copy of a record that the table has taken.
@@ -46,12 +46,12 @@ impl Subscribers {
 }
 
 /// Collects the records of a topic that arrive, or that this node writes. It does not report those that the table drops.
-pub(crate) struct News {
+pub(crate) struct RecordSubscription {
     inbox: Arc<Inbox>,
     table: Arc<dyn RecordTable>,
 }
 
-impl News {
+impl RecordSubscription {
     /// Returns the records since the last call, in the order of their arrival.
     ///
     /// Returns `None` at the first call, and after too many records. The caller must then read the whole topic.

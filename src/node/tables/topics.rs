@@ -10,7 +10,7 @@ use futures::future::BoxFuture;
 use linux::mac::Mac;
 
 use super::RecordTable;
-use super::news::{News, Subscribers};
+use super::news::{RecordSubscription, Subscribers};
 use crate::subjects::{Input, Reader, Revision, Writer};
 use crate::topic;
 
@@ -27,9 +27,9 @@ pub(crate) trait Contents {
 #[derive(Clone)]
 pub(crate) struct Topics {
     table: Arc<dyn RecordTable>,
-    /// By the number of the topic.
+    /// The revision of each topic, indexed by the topic's number.
     revisions: Arc<[Writer<Revision>]>,
-    /// Likewise.
+    /// The subscribers of each topic, indexed by the topic's number.
     subscribers: Arc<[Subscribers]>,
 }
 
@@ -132,7 +132,7 @@ impl RawTopic {
     }
 
     /// Starts to collect the new records.
-    pub(crate) fn news(&self) -> News {
+    pub(crate) fn news(&self) -> RecordSubscription {
         self.subscribers().add(Arc::clone(&self.topics.table))
     }
 

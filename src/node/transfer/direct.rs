@@ -21,14 +21,14 @@ type Answer = (Vec<Vec<u8>>, Outcome);
 
 /// The nodes to ask, and the connections to them.
 #[derive(Default)]
-pub(crate) struct Direct {
+pub(crate) struct DirectDownloader {
     ranking: Ranking,
     sources: HashMap<Holder, Arc<HttpSource>>,
     /// The node that has last sent a wrong chunk.
     wrong: Option<SocketAddr>,
 }
 
-impl Direct {
+impl DirectDownloader {
     /// Takes a new list of nodes, the best first.
     pub(crate) fn set(&mut self, holders: Vec<Holder>) {
         self.ranking.set(holders);

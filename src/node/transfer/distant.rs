@@ -1,4 +1,4 @@
-//! Helps a fetch of the exchange with chunks from holders that are not neighbours.
+//! Speeds up a slow download with chunks from nodes that have the blob but are not neighbours.
 //!
 //! The exchange reaches only neighbours. If they send too little, this downloads [directly](super::direct) from the nodes that
 //! [have the content](super::copies), and hands the chunks to the exchange, which passes them on. That needs no place among
@@ -16,7 +16,7 @@ use fabric::tls::pass;
 use machine::lazy_root::Holder;
 use tokio::time::{Instant, sleep};
 
-use super::direct::Direct;
+use super::direct::DirectDownloader;
 use super::service::service_for_members;
 
 /// Bytes of one request, about as many as peers ask each other for.
@@ -26,13 +26,13 @@ const LEAST_RATE: u64 = 250_000;
 /// The time over which that rate is measured, and after which a direct download checks whether it is still needed.
 const WINDOW: Duration = Duration::from_secs(1);
 /// Windows in a row with too little, after which a node downloads directly although a neighbour should supply it.
-const PATIENT_WINDOWS: u32 = 15;
+const MAX_POOR_WINDOWS: u32 = 15;
 /// Holders that a node dials if none of them answers over HTTP.
 const DIALLED: usize = 2;
 
-/// Cheap to clone.
+/// Downloads from holders that are not neighbours. Cheap to clone.
 #[derive(Clone)]
-pub(crate) struct Distant {
+pub(crate) struct DistantFetcher {
     pub(crate) swarm: SwarmHandle,
     pub(crate) exchange: ExchangeHandle,
     pub(crate) key: NodeKey,
@@ -41,7 +41,7 @@ pub(crate) struct Distant {
 /// The bytes that each holder has sent directly.
 pub(crate) type Received = BTreeMap<NodeId, u64>;
 
-impl Distant {
+impl DistantFetcher {
     /// Waits until `fetch` is complete. `sources` returns the nodes that have its blob, best first.
     ///
     /// # Errors
@@ -76,14 +76,14 @@ impl Distant {
         sources: impl Fn() -> Vec<MemberInfo>,
         received: &mut Received,
     ) -> Result<(), FetchError> {
-        let mut direct = Direct::default();
+        let mut direct = DirectDownloader::default();
         let mut poor_windows = 0;
         loop {
             let before = blob.held_bytes();
             sleep(WINDOW).await;
             let is_poor = blob.held_bytes().saturating_sub(before) < LEAST_RATE * WINDOW.as_secs();
             poor_windows = if is_poor { poor_windows + 1 } else { 0 };
-            if poor_windows < self.patience(blob, priority).await {
+            if poor_windows < self.allowed_poor_windows(blob, priority).await {
                 continue;
             }
             loop {
@@ -107,7 +107,7 @@ impl Distant {
     /// Returns for how many windows the neighbours may send too little.
     ///
     /// In a crowd, only the node with the lowest id among its neighbours goes ahead, so that the holders send few copies.
-    async fn patience(&self, blob: &Blob, priority: Priority) -> u32 {
+    async fn allowed_poor_windows(&self, blob: &Blob, priority: Priority) -> u32 {
         let holdings = self.exchange.holdings(blob.id()).await;
         let is_near = holdings.iter().any(|holding| holding.chunks == blob.index().count());
         let follows = holdings.iter().any(|holding| holding.fetches && holding.peer < self.swarm.node());
@@ -115,7 +115,7 @@ impl Distant {
             // The prefetch may only be waiting for more urgent downloads.
             u32::MAX
         } else if is_near || follows {
-            PATIENT_WINDOWS
+            MAX_POOR_WINDOWS
         } else {
             1
         }
@@ -132,7 +132,7 @@ impl Distant {
         &self,
         blob: &Blob,
         holders: &[MemberInfo],
-        direct: &mut Direct,
+        direct: &mut DirectDownloader,
         received: &mut Received,
     ) -> Result<u64, FetchError> {
         let mut services = Vec::new();

@@ -3,7 +3,7 @@
 //! The machine may boot from another node meanwhile, and a power failure may erase every record of that. If this node then
 //! brought the activation back, the installer would run again. A peer that has kept running sends both records instead.
 //!
-//! [`Absence`] reads `link`, `members` and `settings`. It writes no subject.
+//! [`LinkLossWatch`] reads `link`, `members` and `settings`. It writes no subject.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -21,14 +21,14 @@ use crate::subjects::{ActiveSettings, Link, Member, Reader, Shared};
 use crate::supervisor::{OnFailure, Stops, Task};
 use crate::topic::ACTIVE_ORDERS;
 
-pub(crate) struct Absence {
+pub(crate) struct LinkLossWatch {
     pub(crate) swarm: SwarmHandle,
     pub(crate) link: Reader<Link>,
     pub(crate) members: Reader<Arc<[Member]>>,
     pub(crate) settings: Reader<Option<Shared<ActiveSettings>>>,
 }
 
-impl Task for Absence {
+impl Task for LinkLossWatch {
     const NAME: &'static str = "absence";
     const ON_FAILURE: OnFailure = OnFailure::Restart;
     const STOPS: Stops = Stops::First;
@@ -48,7 +48,7 @@ impl Task for Absence {
     }
 }
 
-impl Absence {
+impl LinkLossWatch {
     async fn forget_activations(&self) {
         let members: Vec<String> = self.members.get().iter().map(|member| self.head_of(member)).collect();
         let orders = pending(&self.swarm).await;

@@ -135,7 +135,7 @@ impl Site {
             offer: Writer::default(),
             reports: Writer::default(),
         };
-        node.spawn(Keeper {
+        node.spawn(ReplicaKeeper {
             options: Arc::clone(&node.options),
             store: store.clone(),
             releases: Releases { own, held: in_use.clone() },

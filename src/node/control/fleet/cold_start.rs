@@ -1,4 +1,4 @@
-//! Asks the [cold start](operator::cold_start) about the machines that this node knows.
+//! Runs the [cold start](operator::cold_start) check on the machines that this node knows.
 
 use std::collections::{BTreeMap, BTreeSet, HashSet};
 
@@ -49,7 +49,9 @@ pub(super) fn ask(catalog: &Catalog, finder: &DefectFinder, served: &BTreeSet<St
         let cold_start = choice.cold_start();
         let mut prospects = cold_start.prospects(&typed, &found);
         // A rollout that has not arrived may remove an obstacle.
-        for prospect in prospects.iter_mut().filter(|it| choice.check_complete(it.listed_as).is_err()) {
+        for prospect in
+            prospects.iter_mut().filter(|prospect| choice.check_complete(prospect.listed_as).is_err())
+        {
             prospect.obstacles.clear();
         }
         // Without the configuration, nothing is known about single machines.
@@ -71,7 +73,9 @@ pub(super) fn ask(catalog: &Catalog, finder: &DefectFinder, served: &BTreeSet<St
     }
     for finding in &findings {
         let labels: HashSet<String> = finding.machines.iter().map(|machine| machine.label()).collect();
-        for machine in machines.iter_mut().filter(|it| labels.contains(it.label()) || labels.contains(&it.id))
+        for machine in machines
+            .iter_mut()
+            .filter(|machine| labels.contains(machine.label()) || labels.contains(&machine.id))
         {
             machine.conditions.push(Condition::WouldNotBoot(finding.obstacle.clone()));
             if finding.obstacle == Obstacle::NotListed {

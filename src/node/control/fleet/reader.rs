@@ -153,7 +153,7 @@ impl FleetReader {
             address_conflicts: self.status.address_conflicts().await.len(),
             silent_router: self.status.silent_router.get(),
             no_responder: !self.status.serves_boot()
-                && !self.status.members.get().iter().any(|it| it.info.boots),
+                && !self.status.members.get().iter().any(|member| member.info.boots),
             is_stopped: self.status.is_dhcp_stopped(),
             has_ipv6: settings.as_ref().is_some_and(|settings| settings.configuration.has_ipv6()),
             ipv6_only: settings.as_ref().is_some_and(|settings| !settings.configuration.has_ipv4()),
@@ -180,7 +180,7 @@ impl FleetReader {
         let nodes = catalog.swarm.members();
         let configuration = settings.as_ref().map(|settings| &*settings.configuration);
         let by_mac: HashMap<Mac, &MemberInfo> =
-            nodes.iter().filter_map(|it| Some((Mac(it.mac?), it))).collect();
+            nodes.iter().filter_map(|node| Some((Mac(node.mac?), node))).collect();
         let mac_of_node: HashMap<NodeId, Mac> = by_mac.iter().map(|(mac, node)| (node.node, *mac)).collect();
         let history = self.history.get();
         let is_dhcp_stopped = self.status.is_dhcp_stopped();
@@ -300,11 +300,11 @@ impl FleetReader {
         let roots = holders.roots();
         scarce.retain(|id| {
             let count = match roots.iter().find(|root| root.releases.contains(id)) {
-                Some(root) => holders.copies(root, |it| it.holders().count()),
+                Some(root) => holders.copies(root, |copies| copies.holders().count()),
                 // Only the machines that run it have a release which is not in use.
                 None => nodes
                     .iter()
-                    .filter(|it| it.release == Some(*id) && own_root(it) == OwnRoot::Whole)
+                    .filter(|node| node.release == Some(*id) && own_root(node) == OwnRoot::Whole)
                     .count(),
             };
             count < REPLICAS
@@ -326,7 +326,7 @@ impl FleetReader {
         let mut last = BTreeSet::new();
         for root in holders.roots() {
             let nodes: Vec<_> =
-                holders.copies(&root, |it| it.holders().take(2).map(|node| node.node).collect());
+                holders.copies(&root, |copies| copies.holders().take(2).map(|node| node.node).collect());
             if let [only] = nodes.as_slice() {
                 last.insert(*only);
             }
@@ -354,7 +354,7 @@ impl FleetReader {
 
     /// Returns the URLs of some other nodes. A node names its own address, so only those of the fabric's networks count.
     fn others(&self, nodes: &[MemberInfo]) -> Vec<String> {
-        let others = nodes.iter().filter(|it| it.node != self.status.options.node && it.http_port != 0);
+        let others = nodes.iter().filter(|info| info.node != self.status.options.node && info.http_port != 0);
         let inside = others.filter(|node| self.status.is_inside(node.main_address()));
         inside.take(MAX_OTHERS).map(|node| format!("http://{}/", node.dial_address(node.http_port))).collect()
     }
@@ -362,7 +362,8 @@ impl FleetReader {
 
 /// Leaves out the architecture if all machines and images have the same.
 fn hide_sole_arch(machines: &mut [MachineStatus], heads: &Heads) {
-    let exists = |arch| arch::has_image(heads, arch) || machines.iter().any(|it| it.arch == Some(arch));
+    let exists =
+        |arch| arch::has_image(heads, arch) || machines.iter().any(|machine| machine.arch == Some(arch));
     if !arch::ALL.into_iter().all(exists) {
         machines.iter_mut().for_each(|machine| machine.arch = None);
     }
@@ -471,10 +472,10 @@ fn add_waiting(machines: &mut Vec<MachineStatus>, waiting: Vec<(Option<Refusal>,
         let mut conditions = vec![Condition::AwaitsAdmission(id.clone())];
         conditions.extend(refusal.map(Condition::NotVouchedFor));
         let mac = mac.map(|mac| Mac(mac).to_string());
-        let is_it = |it: &&mut MachineStatus| {
-            Some(&it.id) == mac.as_ref() && !it.online && it.applicant_id().is_none()
+        let is_applicant = |candidate: &&mut MachineStatus| {
+            Some(&candidate.id) == mac.as_ref() && !candidate.online && candidate.applicant_id().is_none()
         };
-        if let Some(machine) = machines.iter_mut().find(is_it) {
+        if let Some(machine) = machines.iter_mut().find(is_applicant) {
             machine.conditions.extend(conditions);
             continue;
         }
@@ -518,7 +519,10 @@ mod tests {
             nic(6, "", false, Some(1)),
         ];
         keep_one_nic(&mut machines);
-        assert_eq!(machines.iter().map(|it| &it.id[16..]).collect::<Vec<_>>(), ["2", "4", "5", "6"]);
+        assert_eq!(
+            machines.iter().map(|machine| &machine.id[16..]).collect::<Vec<_>>(),
+            ["2", "4", "5", "6"]
+        );
     }
 
     #[test]
@@ -534,7 +538,7 @@ mod tests {
         add_waiting(&mut machines, waiting.map(|machine| (None, machine)).to_vec());
         let shown: Vec<_> = machines
             .iter()
-            .map(|it| (it.name.as_deref().unwrap_or_default(), it.applicant_id().is_none()))
+            .map(|machine| (machine.name.as_deref().unwrap_or_default(), machine.applicant_id().is_none()))
             .collect();
         assert_eq!(shown, [("member", true), ("new", false), ("", false), ("", false)]);
     }

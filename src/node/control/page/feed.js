@@ -64,11 +64,11 @@ export function configuration({ config }) {
 /**
  * Returns the JSON at `path` of the node that the page follows.
  * @param {string} path
- * @param {number} patience seconds until the answer must begin
+ * @param {number} timeout seconds until the answer must begin
  */
-export async function ask(path, patience = BEGIN) {
+export async function ask(path, timeout = BEGIN) {
   const abort = new AbortController();
-  let timer = setTimeout(() => abort.abort(), patience * 1000);
+  let timer = setTimeout(() => abort.abort(), timeout * 1000);
   try {
     const response = await fetch(followed + path, { signal: abort.signal, credentials: 'omit', redirect: 'error' });
     if (!response.ok) throw new Error(await response.text());

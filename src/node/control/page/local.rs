@@ -43,7 +43,7 @@ impl Source for LocalNodes {
 
 /// A page on loopback. It is served until this is dropped.
 pub struct LocalPage {
-    /// Its address, with the secret.
+    /// The page's URL, with the secret.
     pub url: String,
     _stop: DropGuard,
 }

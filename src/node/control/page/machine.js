@@ -5,7 +5,7 @@ import { ask, configuration, label } from './feed.js';
 import { stageTitles, track } from './panels.js';
 
 /** Seconds that a node may take to ask a machine for its hardware. */
-const HARDWARE_PATIENCE = 15;
+const HARDWARE_TIMEOUT = 15;
 
 const dialog = /** @type {HTMLDialogElement} */ (byId('machine'));
 /** The machine that the dialog shows, and the data for which its explanation and its hardware were requested. */
@@ -65,7 +65,7 @@ async function showHardware({ id, online, up }) {
   if (wanted === hardwareFor || !/^([0-9a-f]{2}:){5}[0-9a-f]{2}$/.test(id)) return;
   hardwareFor = wanted;
   /** @type {{problem: string, lines: string[][]} | undefined} */
-  const answer = await ask(`fleet.json?hardware=${id}`, HARDWARE_PATIENCE).catch(() => undefined);
+  const answer = await ask(`fleet.json?hardware=${id}`, HARDWARE_TIMEOUT).catch(() => undefined);
   if (wanted !== hardwareFor) return;
   // The next answer of a node brings another attempt.
   if (!answer || (up && online && answer.lines.length === 0)) hardwareFor = '';

@@ -18,9 +18,9 @@ pub struct Addresses {
     /// The host's number, if that is known.
     #[serde(rename = "address")]
     pub number: Option<Ipv4Addr>,
-    /// Its IPv6 address, if it has one.
+    /// The host's IPv6 address, if it has one.
     pub ipv6: Option<Ipv6Addr>,
-    /// Whether it has no IPv4.
+    /// Whether the host has no IPv4.
     #[serde(default)]
     pub ipv6_only: bool,
 }

@@ -18,7 +18,7 @@ pub struct Versions {
     /// The node that answered.
     #[serde(flatten)]
     pub own: NodeVersion,
-    /// That node's peers, in the order of the status.
+    /// The peers of the node that answered, in the order of the status.
     pub peers: Vec<NodeVersion>,
 }
 

@@ -90,7 +90,7 @@ type Keys<'a> = BTreeMap<NodeId, Vec<&'a str>>;
 #[derive(Debug, PartialEq, Eq)]
 struct Machine<'a> {
     number: Ipv4Addr,
-    /// Empty if its node is too old to publish them, or has not done so yet.
+    /// The host keys; empty if the machine's node is too old to publish them, or has not done so yet.
     keys: Vec<&'a str>,
 }
 

@@ -20,7 +20,7 @@ const EXTRA_PART: u64 = 10;
 const MAX_NODES: usize = 32;
 
 /// A root, its copies, and what the neighbours hold of it.
-pub(super) struct Supply<'a> {
+pub(super) struct RootAvailability<'a> {
     pub(super) me: NodeId,
     pub(super) rack: &'a str,
     pub(super) copies: Copies<'a>,
@@ -35,7 +35,7 @@ enum Coverage {
     Part,
 }
 
-impl<'a> Supply<'a> {
+impl<'a> RootAvailability<'a> {
     /// Returns the nodes to ask, best first. Machines differ in their order of equal nodes.
     pub(super) fn holders(&self) -> Vec<&'a MemberInfo> {
         let mut ranked: Vec<_> = self.classes().collect();
@@ -50,7 +50,8 @@ impl<'a> Supply<'a> {
     /// Without a boot set only a few machines of a crowd go ahead. The others follow when those have published one.
     pub(super) fn saves_time(&self, missing: u64, rate: Option<u64>, has_boot_set: bool) -> bool {
         let whole = self.classes().filter(|(holds, _)| *holds == Coverage::All).count() as u64;
-        let before = self.holdings.iter().filter(|it| it.fetches && it.peer < self.me).count() as u64;
+        let before =
+            self.holdings.iter().filter(|holding| holding.fetches && holding.peer < self.me).count() as u64;
         let is_long = missing / WORTH.as_secs() >= rate.unwrap_or(USUAL_RATE);
         is_long
             && whole > 0
@@ -60,7 +61,12 @@ impl<'a> Supply<'a> {
     fn classes(&self) -> impl Iterator<Item = (Coverage, &'a MemberInfo)> {
         let others = self.copies.nodes.iter().filter(|node| node.node != self.me && node.http_port > 0);
         others.filter_map(move |node| {
-            let holds = match self.holdings.iter().find(|it| it.peer == node.node).map(|it| it.chunks) {
+            let holds = match self
+                .holdings
+                .iter()
+                .find(|holding| holding.peer == node.node)
+                .map(|holding| holding.chunks)
+            {
                 Some(chunks) if chunks == self.chunks => Coverage::All,
                 Some(1..) => Coverage::Part,
                 Some(0) => return None,
@@ -100,9 +106,9 @@ mod tests {
         MemberInfo { node, release, spare_mib, keeping, http_port: 80, rack: rack.to_owned(), ..info }
     }
 
-    fn supply<'a>(me: u8, nodes: &'a [MemberInfo], holdings: &'a [Holding]) -> Supply<'a> {
+    fn supply<'a>(me: u8, nodes: &'a [MemberInfo], holdings: &'a [Holding]) -> RootAvailability<'a> {
         let copies = Copies { root: &ROOT, nodes, reports: &REPORTS };
-        Supply { me: id(me), rack: "a", copies, chunks: 100, holdings }
+        RootAvailability { me: id(me), rack: "a", copies, chunks: 100, holdings }
     }
 
     fn holding(number: u8, chunks: u32) -> Holding {
@@ -124,7 +130,7 @@ mod tests {
         ];
         let holdings = [holding(1, 40), holding(3, 100), holding(5, 0)];
         let names: Vec<_> =
-            supply(0, &nodes, &holdings).holders().into_iter().map(|it| it.name.as_str()).collect();
+            supply(0, &nodes, &holdings).holders().into_iter().map(|holder| holder.name.as_str()).collect();
         assert_eq!(names, ["3", "2", "1"]);
     }
 

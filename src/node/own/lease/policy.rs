@@ -64,7 +64,8 @@ mod tests {
             provisional_name: "n1",
             address: address.into(),
             holding: &Holding::default(),
-            offer: offered.map(|it| ServerOffer { server: [192, 0, 2, 1].into(), address: it.into() }),
+            offer: offered
+                .map(|offered| ServerOffer { server: [192, 0, 2, 1].into(), address: offered.into() }),
         };
         let Policy { authority, keeps_fabric_network, .. } = situation.policy();
         (authority, keeps_fabric_network)

@@ -78,7 +78,7 @@ impl Firewall {
 /// What the probes have found.
 struct Found {
     blocked: Blocked,
-    /// The same, with the ports whose probes the rules for outgoing packets have dropped.
+    /// The `blocked` ports, and those whose probes the rules for outgoing packets have dropped.
     untested: Blocked,
 }
 

@@ -101,7 +101,9 @@ impl Network {
     /// Whether the lease names the default router. The operator's kernel argument takes precedence.
     fn takes_router(&self) -> bool {
         match self.settings.get() {
-            Some(it) => !sets(it.configuration.kernel_args(it.own_name.as_deref()), GATEWAY),
+            Some(settings) => {
+                !sets(settings.configuration.kernel_args(settings.own_name.as_deref()), GATEWAY)
+            }
             // That argument may be the operator's or the boot script's.
             None => sealed::booted(&self.options.state).is_ok_and(|line| !sets(&line, GATEWAY)),
         }

@@ -29,7 +29,7 @@ use tokio::time::{Instant, sleep_until};
 
 use crate::own::network::Network;
 use crate::own::network::firewall::{self, DHCP_SERVER, Firewall, Traffic};
-use crate::own::network::silence::Silence;
+use crate::own::network::silence::StallDetector;
 use crate::subjects::boots::Boots;
 use crate::subjects::{
     ActiveSettings, Fault, FaultOutput, Link, Options, Phase, Reader, Services, Shared, Writer, any_change,
@@ -40,7 +40,8 @@ use crate::supervisor::spawn_change;
 const SETTLE: Duration = Duration::from_secs(1);
 /// Pause between two checks while the node has a fault.
 const RETRY: Duration = Duration::from_secs(2);
-/// The same for a firewall. The legacy iptables sends no notifications, and `ufw limit` allows five probes in 30 s.
+/// Pause between two checks while a firewall is the fault.
+/// The legacy iptables sends no notifications, and `ufw limit` allows five probes in 30 s.
 const FIREWALL_RETRY: Duration = Duration::from_secs(8);
 /// Pause between two looks for what the kernel does not announce.
 const POLL: Duration = Duration::from_secs(2);
@@ -52,7 +53,7 @@ const CONTEST: Duration = Duration::from_secs(5);
 const SAMPLES: u32 = 16;
 
 /// The inputs, the outputs and the memory of the checks.
-pub(crate) struct Serving {
+pub(crate) struct ServingCheck {
     settings: Reader<Option<Shared<ActiveSettings>>>,
     services: Reader<Services>,
     boots: Reader<Boots>,
@@ -65,7 +66,7 @@ pub(crate) struct Serving {
     nic: Option<String>,
     attempts: Attempts,
     firewall: Firewall,
-    silence: Silence,
+    silence: StallDetector,
     /// The index and the address of the interface to poll for, and when that is due; `None` on a booted machine.
     polled: Option<(u32, Ipv4Addr, Instant)>,
     started: Instant,
@@ -88,7 +89,7 @@ impl Additions {
     }
 }
 
-impl Serving {
+impl ServingCheck {
     pub(crate) fn new(
         interface: String,
         settings: Reader<Option<Shared<ActiveSettings>>>,
@@ -109,7 +110,7 @@ impl Serving {
             nic: None,
             attempts: Attempts::with_times(CONTEST, CONTEST),
             firewall: Firewall::default(),
-            silence: Silence::default(),
+            silence: StallDetector::default(),
             polled: None,
             started: Instant::now(),
             due: None,

@@ -9,20 +9,21 @@ use fleet::facts::{BootStage, LastStep};
 use crate::subjects::boots::{BOOT, Boot, Boots};
 
 /// How long iPXE may take from its lease to its request. It needs milliseconds.
-const SILENCE: Duration = Duration::from_secs(4);
+const REQUEST_TIMEOUT: Duration = Duration::from_secs(4);
 
+/// Detects boots that stall between the lease and the request for the boot script.
 #[derive(Default)]
-pub(super) struct Silence {
-    /// Earlier leases say nothing about the present rules.
+pub(super) struct StallDetector {
+    /// When the detector was reset. Earlier leases say nothing about the present firewall rules.
     since: Option<Instant>,
-    /// Whether it was found last time. The next attempt of a machine does not end it.
-    is_known: bool,
+    /// Whether the last check found a stalled boot. A machine's next attempt does not clear that.
+    was_found: bool,
 }
 
-impl Silence {
+impl StallDetector {
     /// Forgets all leases until `now`.
     pub(super) fn reset(&mut self, now: Instant) {
-        *self = Self { since: Some(now), is_known: false };
+        *self = Self { since: Some(now), was_found: false };
     }
 
     /// Whether a machine waits for its script, and no other has requested a file by HTTP since its lease.
@@ -30,8 +31,8 @@ impl Silence {
         let has_requested =
             |boot: &&Boot| !matches!(boot.progress.stage, BootStage::Dhcp | BootStage::Loader);
         let since = boots.values().filter(has_requested).map(|boot| boot.last).max().max(self.since);
-        let least = if self.is_known { Duration::ZERO } else { SILENCE };
-        self.is_known = boots.values().any(|boot| {
+        let least = if self.was_found { Duration::ZERO } else { REQUEST_TIMEOUT };
+        self.was_found = boots.values().any(|boot| {
             let progress = &boot.progress;
             progress.stage == BootStage::Dhcp
                 && matches!(progress.last, Some(LastStep::Ack | LastStep::ProxyOffer))
@@ -40,6 +41,6 @@ impl Silence {
                 && Some(boot.last) > since
                 && (least..BOOT).contains(&now.saturating_duration_since(boot.last))
         });
-        self.is_known
+        self.was_found
     }
 }

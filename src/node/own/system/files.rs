@@ -143,7 +143,7 @@ impl OwnSystem {
         let mut rendered = self.render(settings, root).await?;
         for withheld in trials.try_system(&settings.signed, &rendered.system).await {
             let earlier = match &withheld.settings {
-                Ok(Some(earlier)) => self.render(earlier, root).await.map(|it| it.system),
+                Ok(Some(earlier)) => self.render(earlier, root).await.map(|rendered| rendered.system),
                 Ok(None) => Ok(System::default()),
                 Err(error) => Err(anyhow::anyhow!("{error:#}")),
             };

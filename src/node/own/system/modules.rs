@@ -27,11 +27,11 @@ pub(super) struct Loaded(BTreeMap<String, Module>);
 
 #[derive(Debug, Default, Serialize, Deserialize)]
 struct Module {
-    /// The parameters that it got from the image and the configuration.
+    /// The parameters that the module got from the image and the configuration.
     given: String,
-    /// Those that the operator put on the kernel command line, which take precedence.
+    /// The parameters that the operator put on the kernel command line, which take precedence.
     of_line: String,
-    /// Whether it was loaded before the configuration was known.
+    /// Whether the module was loaded before the configuration was known.
     is_early: bool,
     is_built_in: bool,
     /// Whether the module refused its parameters.

@@ -25,7 +25,7 @@ const ACCESS: [&str; 9] = [
     "/etc/nologin",
     "/etc/hosts.equiv",
 ];
-/// The same for names in any directory.
+/// File names, in any directory, that decide who may log in.
 const ACCESS_NAMES: [&str; 4] = [".ssh", ".k5login", "authorized_keys", "authorized_principals"];
 
 /// Whether an undo may change the `file` at `path`.
@@ -36,14 +36,14 @@ fn is_on_trial(path: &str, file: Option<&File>) -> bool {
     !is_secret && !decides_access
 }
 
-/// The entries that a boot can take back. The others leave traces that only another boot removes.
-pub(super) struct OfBoot {
-    /// Those of firewalls and of the network, which are undone first.
+/// The entries that can be undone during a boot. The others leave traces that only another boot removes.
+pub(super) struct UndoableEntries {
+    /// The entries of firewalls and of the network, which are undone first.
     pub(super) suspects: BTreeSet<String>,
     pub(super) others: BTreeSet<String>,
 }
 
-impl OfBoot {
+impl UndoableEntries {
     pub(super) fn of(system: &System) -> Self {
         let mut entries = Self { suspects: BTreeSet::new(), others: BTreeSet::new() };
         let mut add = |name: String, is_suspect: bool| {
@@ -186,7 +186,7 @@ mod tests {
                 let mut expected = of(&restored);
                 assert_ne!(expected.remove(name), of(&earlier).remove(name), "{name}");
                 expected.extend(of(&earlier).remove(name).map(|value| (name.clone(), value)));
-                restore(&mut restored, &earlier, &|it| it == name);
+                restore(&mut restored, &earlier, &|entry| entry == name);
                 assert_eq!(of(&restored), expected, "{name}");
             }
         }

@@ -58,7 +58,7 @@ impl ChangedEntries {
         for (name, edit) in later.edits {
             self.edits.entry(name).or_insert(edit).after = edit.after;
         }
-        self.edits.retain(|_, edit| edit.before.map(|it| it.value) != edit.after);
+        self.edits.retain(|_, edit| edit.before.map(|version| version.value) != edit.after);
         Self { generation: later.generation, edits: self.edits }
     }
 
@@ -266,7 +266,7 @@ impl Trial {
         if let Some(applied) = &self.applied {
             for name in applied.keys().chain(next.keys()).filter(|name| !withheld.contains_key(*name)) {
                 let edit = Edit { before: applied.get(name).copied(), after: wanted.get(name).copied() };
-                if edit.before.map(|it| it.value) != edit.after {
+                if edit.before.map(|version| version.value) != edit.after {
                     edits.insert(name.clone(), edit);
                 }
             }
@@ -285,8 +285,8 @@ impl Trial {
     ) {
         let [suspects, others] = [suspects, others].map(|names| {
             let applied = self.applied.iter().flatten().filter(|(name, _)| names.contains(*name));
-            let edits =
-                applied.map(|(name, it)| (name.clone(), Edit { before: None, after: Some(it.value) }));
+            let edits = applied
+                .map(|(name, version)| (name.clone(), Edit { before: None, after: Some(version.value) }));
             ChangedEntries { generation, edits: edits.collect() }
         });
         let mut changes = [suspects, others].into_iter().filter(|change| !change.edits.is_empty());

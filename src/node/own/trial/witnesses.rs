@@ -55,28 +55,28 @@ impl Witnesses {
         self.choose(true)
     }
 
-    /// The same without the operators' computers that may never have accepted a connection.
+    /// Like [`Self::known`], without the operators' computers that may never have accepted a connection.
     pub(super) fn reachable(&self) -> Vec<SocketAddr> {
         self.choose(false)
     }
 
     fn choose(&self, with_any_operator: bool) -> Vec<SocketAddr> {
         let members = self.members.get();
-        let serving = members.iter().map(|member| &member.info).filter(|it| it.http_port > 0);
+        let serving = members.iter().map(|member| &member.info).filter(|info| info.http_port > 0);
         let (mut operators, mut machines): (Vec<_>, Vec<_>) =
-            serving.partition(|it| it.keeping.is_some_and(|keeping| keeping.is_operator));
+            serving.partition(|info| info.keeping.is_some_and(|keeping| keeping.is_operator));
         // An operator's computer may be behind NAT, or have a firewall of its own.
         let is_reachable =
-            |it: &&MemberInfo| it.boots && !self.obstacles.read(|all| all.contains_key(&it.node));
+            |info: &&MemberInfo| info.boots && !self.obstacles.read(|all| all.contains_key(&info.node));
         if machines.is_empty() && !operators.iter().any(is_reachable) {
             return Vec::new();
         }
         operators.retain(|node| with_any_operator || is_reachable(node));
         let own = self.options.address.addr().to_bits();
-        machines.sort_by_key(|it| it.address.to_bits().wrapping_sub(own));
+        machines.sort_by_key(|info| info.address.to_bits().wrapping_sub(own));
         let step = machines.len().div_ceil(MAX_ASKED - MAX_OPERATORS).max(1);
         let chosen = machines.into_iter().step_by(step).chain(operators.into_iter().take(MAX_OPERATORS));
-        chosen.map(|it| it.dial_address(it.http_port)).collect()
+        chosen.map(|info| info.dial_address(info.http_port)).collect()
     }
 
     /// Returns nodes that answer now, to probe them again after a change of the interfaces.
@@ -133,7 +133,7 @@ impl Witnesses {
     }
 
     /// Asks the `nodes` until one answers. If the first one does, no other is asked.
-    pub(super) async fn ask_all(&self, nodes: &[SocketAddr]) -> Heard {
+    pub(super) async fn ask_all(&self, nodes: &[SocketAddr]) -> ProbeResult {
         let mut asked = FuturesUnordered::new();
         for (index, node) in nodes.iter().enumerate() {
             asked.push(async move {
@@ -147,7 +147,7 @@ impl Witnesses {
         let mut refusing = Vec::new();
         while let Some((node, result)) = asked.next().await {
             match result {
-                Ok(()) => return Heard::Answer,
+                Ok(()) => return ProbeResult::Answer,
                 Err(error) if error.kind() == io::ErrorKind::ConnectionRefused => refusing.push(node),
                 Err(_) => silent.push(node),
             }
@@ -157,7 +157,7 @@ impl Witnesses {
         {
             silent.extend(refusing);
         }
-        Heard::Silence(silent)
+        ProbeResult::Silence(silent)
     }
 
     /// Whether this machine's own firewall refuses connections to `port`. No host has the first address of the subnet.
@@ -182,7 +182,7 @@ impl Witnesses {
     /// probes pass, and keeps the connections over which these reports arrive.
     pub(super) fn is_blocked(&self) -> bool {
         let Some(settings) = self.settings.get() else { return false };
-        self.obstacles.read(|all| match all.get(&self.options.node).map(|it| &it.obstacle) {
+        self.obstacles.read(|all| match all.get(&self.options.node).map(|blockage| &blockage.obstacle) {
             Some(Obstacle::Firewall { tcp, .. }) => tcp.contains(&settings.signed.swarm_port),
             _ => false,
         })
@@ -190,17 +190,18 @@ impl Witnesses {
 
     /// Whether packets of more than `before` bytes are lost on the way to other nodes, and arrive at none.
     ///
-    /// Only a node that has a large MTU itself accepts such packets. This looks for one until `patience` is over. A lost
+    /// Only a node that has a large MTU itself accepts such packets. This looks for one until `max_wait` is over. A lost
     /// packet is remembered, because the node that it was sent to may undo its own change meanwhile.
-    pub(super) async fn lose_large_packets(&self, before: u32, patience: Duration) -> bool {
+    pub(super) async fn lose_large_packets(&self, before: u32, max_wait: Duration) -> bool {
         // A router tells the sender that a packet is too large. A switch does not.
         let members = self.members.get();
         let near = members
             .iter()
-            .map(|it| &it.info)
-            .filter(|it| it.http_port > 0 && self.options.address.contains(&it.address));
-        let nodes: Vec<SocketAddr> = near.take(MAX_ASKED).map(|it| it.dial_address(it.http_port)).collect();
-        let end = Instant::now() + patience;
+            .map(|member| &member.info)
+            .filter(|info| info.http_port > 0 && self.options.address.contains(&info.address));
+        let nodes: Vec<SocketAddr> =
+            near.take(MAX_ASKED).map(|info| info.dial_address(info.http_port)).collect();
+        let end = Instant::now() + max_wait;
         let mut is_lost = false;
         loop {
             let sent = join_all(nodes.iter().map(|node| send_full_packet(*node))).await;
@@ -218,12 +219,12 @@ impl Witnesses {
     }
 }
 
-/// What some nodes have said.
+/// The result of probing several nodes.
 #[derive(Debug, PartialEq, Eq)]
-pub(super) enum Heard {
-    /// One has answered.
+pub(super) enum ProbeResult {
+    /// One node has answered.
     Answer,
-    /// None has. These have not refused the connection either.
+    /// No node has answered. The listed nodes have not refused the connection either.
     Silence(Vec<SocketAddr>),
 }
 

@@ -1,4 +1,4 @@
-//! The usual health check in the waves of a configuration and after a handover: no unit fails that had not failed before the turn.
+//! The default health check after a staged configuration change or a handover: no systemd unit has newly failed.
 //!
 //! `systemctl is-system-running` would not do. Without a reboot, any earlier failure leaves the system `degraded`.
 

@@ -1,4 +1,4 @@
-//! The tasks of a turn in which the node changes its program: they run `node upgrade` of the other program.
+//! The rollout tasks that replace the node's program without a reboot: they run `node upgrade` of the other program.
 //!
 //! That command outlives the task, because the node stops all its tasks when it hands over.
 

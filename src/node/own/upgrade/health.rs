@@ -21,7 +21,9 @@ pub(crate) static RUNNING: Mutex<()> = Mutex::const_new(());
 /// Returns how long one check may run on this machine.
 pub(crate) fn timeout(settings: Option<&ActiveSettings>) -> Duration {
     let os = distribution(Path::new("/"));
-    settings.and_then(|it| it.configuration.health_timeout(it.own_name.as_deref(), &os)).unwrap_or(TIMEOUT)
+    settings
+        .and_then(|settings| settings.configuration.health_timeout(settings.own_name.as_deref(), &os))
+        .unwrap_or(TIMEOUT)
 }
 
 /// Returns the command that runs a check: through the shell, which also runs a script without `#!`.

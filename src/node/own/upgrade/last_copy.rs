@@ -1,4 +1,4 @@
-//! Core: whether a rollout would lose a root by rebooting a machine that has it in memory.
+//! Core: decides whether rebooting a machine for a rollout would lose the last copy of a root, which is in its memory.
 
 use fabric::id::NodeId;
 use fabric::swarm::MemberInfo;

@@ -63,7 +63,7 @@ pub(crate) struct Assignment {
     pub(crate) rollout: Arc<Rollout>,
     /// The old version for this machine's architecture, if there is one.
     pub(crate) source: Option<ObjectId>,
-    /// The same for the new version.
+    /// The new version for this machine's architecture, if there is one.
     pub(crate) target: Option<ObjectId>,
 }
 
@@ -107,7 +107,7 @@ impl Tasks {
         current: Option<Assignment>,
         cancel: CancellationToken,
     ) -> Outcome {
-        let scope = current.as_ref().map_or_default(|it| it.scope.text());
+        let scope = current.as_ref().map_or_default(|current| current.scope.text());
         let assigned = || current.as_ref().ok_or_else(|| Failure::Error("there is no rollout".to_owned()));
         match task {
             Task::Download(_) => {

@@ -34,7 +34,7 @@ const REPEATED: usize = 2;
 /// Something that a node has seen.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Entry {
-    /// Milliseconds since it happened.
+    /// Milliseconds since the event.
     pub age_millis: u64,
     /// What happened.
     pub text: String,
@@ -48,7 +48,7 @@ enum Client {
 }
 
 struct Step {
-    /// When it last happened, and how often.
+    /// When the step last happened, and how often.
     at: Instant,
     count: u32,
     text: String,

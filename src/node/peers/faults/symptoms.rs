@@ -114,7 +114,7 @@ mod tests {
         let nodes: Vec<_> = live.iter().copied().map(node).collect();
         let mut found = Vec::new();
         for (mac, symptoms) in by_machine(&nodes, &reports, &Obstacles::new()) {
-            found.extend(symptoms.iter().map(|it| (mac.0[0], it.kind.name())));
+            found.extend(symptoms.iter().map(|symptom| (mac.0[0], symptom.kind.name())));
         }
         found
     }

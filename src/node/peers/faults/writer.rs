@@ -65,7 +65,7 @@ impl FaultWriter {
         let own = reports.0.get(&self.options.node).and_then(|all| all.get(&self.options.mac));
         let published = own.cloned().unwrap_or_default();
         if seen != Sightings::default() {
-            for node in self.swarm.members().iter().filter(|it| it.node != self.options.node) {
+            for node in self.swarm.members().iter().filter(|member| member.node != self.options.node) {
                 let Some(report) = reports.of(node) else { continue };
                 let is_near = self.options.address.contains(&node.address);
                 let is_first = node.node < self.options.node;
@@ -105,8 +105,8 @@ impl FaultWriter {
     /// Returns the revoked machines that ask this node for admission.
     fn revoked(&self) -> Vec<Mac> {
         let mut waiting: Vec<Waiting> = self.swarm.waiting();
-        self.swarm.heads(|heads| waiting.retain(|it| is_revoked(heads, it.node)));
-        waiting.iter().filter_map(|it| it.mac.map(Mac)).collect()
+        self.swarm.heads(|heads| waiting.retain(|applicant| is_revoked(heads, applicant.node)));
+        waiting.iter().filter_map(|applicant| applicant.mac.map(Mac)).collect()
     }
 }
 
@@ -121,9 +121,9 @@ struct Sightings {
 /// Another node with a report.
 struct Reporter<'a> {
     report: &'a Report,
-    /// Whether it is in this node's subnet.
+    /// Whether the reporter is in this node's subnet.
     is_near: bool,
-    /// Whether its id is lower than this node's. Of two nodes that report the same, the one with the lower id continues.
+    /// Whether the reporter's id is lower than this node's. Of two nodes that report the same, the lower id continues.
     is_first: bool,
 }
 
@@ -133,11 +133,12 @@ impl Sightings {
         let is_left =
             |has: &dyn Fn(&Report) -> bool| has(other.report) && (other.is_first || !has(published));
         let has_fabric =
-            |report: &Report| report.faults.iter().any(|it| matches!(it, Fault::OtherFabric { .. }));
+            |report: &Report| report.faults.iter().any(|fault| matches!(fault, Fault::OtherFabric { .. }));
         if other.is_near && is_left(&has_fabric) {
             self.other_fabric = None;
         }
-        let has_proxy = |report: &Report| report.faults.iter().any(|it| matches!(it, Fault::ProxyArp { .. }));
+        let has_proxy =
+            |report: &Report| report.faults.iter().any(|fault| matches!(fault, Fault::ProxyArp { .. }));
         if other.is_near && is_left(&has_proxy) {
             self.proxy_arp = None;
         }

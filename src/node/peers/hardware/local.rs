@@ -14,7 +14,7 @@ use crate::supervisor::{OnFailure, Stops, Task};
 
 /// How long a reading is reused, so that many requests cannot keep the BMC busy.
 const REUSE: Duration = Duration::from_secs(60);
-/// The same for the network ports, which an operator may be cabling.
+/// How long a reading of the network ports is reused. An operator may be cabling them.
 const REUSE_PORTS: Duration = Duration::from_secs(1);
 /// When to look again for NICs, whose drivers the booted system may have loaded meanwhile.
 const FIRST_INTERVAL: Duration = Duration::from_secs(60);

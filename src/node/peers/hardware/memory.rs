@@ -29,9 +29,9 @@ const PACE: Duration = Duration::from_millis(100);
 
 /// A file for each machine.
 #[derive(Debug, Clone)]
-pub(crate) struct Memory(PathBuf);
+pub(crate) struct HardwareCache(PathBuf);
 
-impl Memory {
+impl HardwareCache {
     pub(crate) fn in_store(store: &Path) -> Self {
         Self(store.join(DIRECTORY))
     }

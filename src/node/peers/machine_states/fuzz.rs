@@ -29,7 +29,7 @@ pub fn machine_states(values: &[&[u8]]) -> Option<()> {
     let new = next(None, own.after(Some(&known.state)).timed(Some(&known)))?;
     let written = wire::decode(&new.clone().record(mac, None)?.0.value);
     assert_eq!(
-        written.map(|it| (it.change, it.step, it.booted_at)),
+        written.map(|state| (state.change, state.step, state.booted_at)),
         Ok((new.change, new.step, new.booted_at))
     );
     Some(())

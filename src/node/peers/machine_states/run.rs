@@ -1,4 +1,4 @@
-//! Core: since when a machine runs, and whether it reboots again and again.
+//! Core: tracks a machine's uptime, and detects reboot loops.
 //!
 //! A machine remembers nothing across a reboot, so its state carries the count. No wall clock takes part.
 
@@ -44,7 +44,7 @@ impl Run {
         (self.boot != 0 && !self.has_ended).then_some(self.boot)
     }
 
-    /// Returns it for a state that is written `age` after the one that has it.
+    /// Returns this run with its uptime advanced by `age`, for a state that is written so much later.
     pub(crate) fn aged(self, age: Duration) -> Self {
         match self.uptime(age) {
             Some(uptime) => Self { seconds: seconds(uptime), ..self },
@@ -59,7 +59,7 @@ impl Run {
             return Self { seconds: seconds(own.uptime), has_ended: false, ..self };
         }
         let was_short =
-            self.uptime(Duration::ZERO).is_some_and(|it| it.saturating_sub(own.uptime) < SHORT_RUN);
+            self.uptime(Duration::ZERO).is_some_and(|uptime| uptime.saturating_sub(own.uptime) < SHORT_RUN);
         let reboots =
             if was_short && own.choices == self.choices { self.reboots.saturating_add(1) } else { 0 };
         Self { boot, choices: own.choices, seconds: seconds(own.uptime), reboots, has_ended: false }
@@ -69,7 +69,7 @@ impl Run {
     pub(crate) fn describes(self, own: OwnRun, age: Duration) -> bool {
         !self.has_ended
             && self.boot == own.boot.max(1)
-            && self.uptime(age).is_some_and(|it| it.abs_diff(own.uptime) <= TOLERANCE)
+            && self.uptime(age).is_some_and(|uptime| uptime.abs_diff(own.uptime) <= TOLERANCE)
     }
 
     /// Returns the time since the kernel started, if the state has this `age`.

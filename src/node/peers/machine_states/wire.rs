@@ -1,4 +1,4 @@
-//! The state of a machine as a record holds it.
+//! The wire format of a machine's state in a replicated record.
 //!
 //! Fields are only added at the end. A node that rewrites a state drops the fields that it does not know.
 

@@ -127,7 +127,7 @@ impl StateWriter {
             let NewProgress { mac, progress, is_new_boot, .. } = change;
             // Any user of a running machine can request boot files. Only firmware and root can ask for an address.
             let is_from_user =
-                !progress.is_firmware && known.get(&mac).is_some_and(|it| self.is_in_service(mac, it));
+                !progress.is_firmware && known.get(&mac).is_some_and(|state| self.is_in_service(mac, state));
             if is_from_user || self.options.mac == Some(mac) {
                 continue;
             }
@@ -219,7 +219,7 @@ impl StateWriter {
             name: self
                 .settings
                 .get()
-                .and_then(|it| it.own_name.clone())
+                .and_then(|settings| settings.own_name.clone())
                 .unwrap_or_else(|| options.name.clone()),
             address: Some(options.address.addr()),
             stage,

@@ -1,4 +1,4 @@
-//! Core: decides which marks have ended.
+//! Core: decides which marks on machines a boot has ended.
 //!
 //! A node that leaves a running fabric misses its boots. If the fabric has lost its records when the node returns,
 //! the node cannot tell which marks have ended. It then treats all of them as ended: a false alert is better than a
@@ -24,13 +24,13 @@ pub(super) struct End {
 /// What a node knows about the marks that a boot ends. Field names are a stored format.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
-pub(super) struct Memory {
+pub(super) struct EndedMarks {
     ended: Generations,
     /// The marks that may have ended while this node was away.
     doubted: Generations,
 }
 
-impl Memory {
+impl EndedMarks {
     /// Notes the `ends` of the current `marks`, and forgets other marks. Returns the ends that need a new record.
     pub(super) fn learn(&mut self, marks: &Generations, ends: &[End]) -> Generations {
         self.ended.retain(|machine, generation| marks.get(machine) == Some(generation));
@@ -55,7 +55,7 @@ impl Memory {
         open
     }
 
-    /// Returns the marks that do not count.
+    /// Returns the marks that have ended, or may have.
     pub(super) fn inactive(&self) -> Generations {
         let mut inactive = self.ended.clone();
         inactive.extend(self.doubted.clone());
@@ -102,7 +102,7 @@ mod tests {
     fn an_end_is_written_again_before_its_record_expires_and_after_it_is_lost() {
         let signed = marks(&[("n1", 3), ("n2", 3)]);
         let ended = marks(&[("n1", 3)]);
-        let mut memory = Memory::default();
+        let mut memory = EndedMarks::default();
         let young = [end("n1", 3, Duration::ZERO), end("n2", 2, Duration::ZERO), end("stranger", 1, RENEW)];
         assert_eq!(memory.learn(&signed, &young), marks(&[]));
         assert_eq!(memory.learn(&signed, &[end("n1", 3, RENEW)]), ended);
@@ -111,7 +111,7 @@ mod tests {
         assert_eq!(memory.inactive(), ended);
 
         memory.learn(&marks(&[("n1", 4)]), &young);
-        assert_eq!(memory, Memory::default(), "a new mark counts");
+        assert_eq!(memory, EndedMarks::default(), "a new mark counts");
     }
 
     #[test]
@@ -121,7 +121,7 @@ mod tests {
             [(&[][..], false, true), (&["n1"], false, true), (&["n2"], true, true), (&["n2"], false, false)]
         {
             let others: Vec<String> = others.iter().map(|name| (*name).to_owned()).collect();
-            let mut memory = Memory::default();
+            let mut memory = EndedMarks::default();
             memory.leave(&signed, &others);
             assert_eq!(memory.inactive().is_empty(), others != ["n2"], "while it is alone after {others:?}");
             memory.resolve(remembers);

@@ -1,4 +1,4 @@
-//! Tests the way to another node's ports. No test shows up in its events.
+//! Probes the network path to another node's ports. The probes cause no events on that node.
 
 use std::io::ErrorKind;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
@@ -17,7 +17,7 @@ const ANSWER_TIMEOUT: Duration = Duration::from_secs(2);
 const UNACKNOWLEDGED_MS: u32 = 3000;
 /// The IPv4 and TCP headers of a segment, with timestamps.
 const IPV4_HEADERS: u32 = 52;
-/// The same with IPv6, whose header is 20 bytes longer.
+/// The IPv6 and TCP headers of a segment, with timestamps.
 const IPV6_HEADERS: u32 = 72;
 
 /// A target that a node of every release refuses with a short text, and without an event.
@@ -72,7 +72,7 @@ pub(super) async fn answers_ping(to: SocketAddr) -> bool {
 /// What became of the largest packet that this machine and another one agree on.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct FullPacket {
-    /// Its size, which is about the smaller of the two MTUs.
+    /// The packet's size, which is about the smaller of the two MTUs.
     pub(crate) bytes: u32,
     pub(crate) has_arrived: bool,
 }

@@ -1,4 +1,4 @@
-//! Core: whom a node tests, when, and what the results mean.
+//! Core: decides which members a node probes for reachability, when, and what the results mean.
 
 use std::net::Ipv4Addr;
 use std::time::Duration;
@@ -15,8 +15,8 @@ const CONFIRM_PAUSE: Duration = Duration::from_secs(4);
 const REPORTED_PAUSE: Duration = Duration::from_secs(15);
 /// Failures in a row that are reported if the machine shows that it lives.
 const WITH_SIGN_OF_LIFE: u32 = 3;
-/// The same without such a sign: twice the time in which all learn that a machine has died.
-const WITHOUT: u32 = 10;
+/// Failures in a row that are reported without a sign of life: twice the time in which all learn that a machine has died.
+const WITHOUT_SIGN_OF_LIFE: u32 = 10;
 
 /// Returns the members that the node at `own` tests, so that each member has one tester.
 ///
@@ -28,12 +28,12 @@ pub(super) fn targets<'a>(
     serves: impl Fn(&MemberInfo) -> bool,
     subnet_of: impl Fn(Ipv4Addr) -> Option<Ipv4Addr>,
 ) -> Vec<&'a MemberInfo> {
-    let servers = members.iter().copied().filter(|it| serves(it) && it.address != own.addr());
-    let distance = |it: &&MemberInfo| it.address.to_bits().wrapping_sub(own.addr().to_bits());
-    let near = servers.clone().filter(|it| own.contains(&it.address)).min_by_key(distance);
+    let servers = members.iter().copied().filter(|member| serves(member) && member.address != own.addr());
+    let distance = |member: &&MemberInfo| member.address.to_bits().wrapping_sub(own.addr().to_bits());
+    let near = servers.clone().filter(|server| own.contains(&server.address)).min_by_key(distance);
     let is_alone = |far: &&MemberInfo| {
         let subnet = subnet_of(far.address).filter(|_| !own.contains(&far.address));
-        subnet.is_some() && members.iter().filter(|it| subnet_of(it.address) == subnet).count() == 1
+        subnet.is_some() && members.iter().filter(|other| subnet_of(other.address) == subnet).count() == 1
     };
     near.into_iter().chain(servers.min_by_key(distance).filter(is_alone)).collect()
 }
@@ -69,7 +69,7 @@ impl Tests {
                 return pause;
             }
             Outcome::Failed(obstacle) => (obstacle, WITH_SIGN_OF_LIFE),
-            Outcome::Silent(obstacle) => (obstacle, WITHOUT),
+            Outcome::Silent(obstacle) => (obstacle, WITHOUT_SIGN_OF_LIFE),
         };
         self.passes = 0;
         self.failures = self.failures.saturating_add(1);
@@ -96,9 +96,10 @@ mod tests {
         let all = all.map(|address| MemberInfo::new("n", address.into()));
         let subnet = |address| Ipv4Net::new(address, 24).unwrap();
         let tested = all.each_ref().map(|me| {
-            let others = all.iter().filter(|it| it.address != me.address).collect::<Vec<_>>();
-            let found = targets(subnet(me.address), &others, |_| true, |it| Some(subnet(it).network()));
-            found.iter().map(|it| it.address.octets()[3]).collect::<Vec<_>>()
+            let others = all.iter().filter(|member| member.address != me.address).collect::<Vec<_>>();
+            let found =
+                targets(subnet(me.address), &others, |_| true, |address| Some(subnet(address).network()));
+            found.iter().map(|target| target.address.octets()[3]).collect::<Vec<_>>()
         });
         assert_eq!(tested, [vec![7], vec![5, 3], vec![9], vec![], vec![2], vec![1]]);
     }

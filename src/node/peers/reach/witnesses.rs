@@ -1,4 +1,4 @@
-//! Core: what testers report, who tests a suspect again, and what the reports prove.
+//! Core: combines the reachability reports of several nodes, and chooses who probes a suspect node again.
 //!
 //! A tester that filters its own traffic finds every neighbour blocked. So its report alone takes no node out of
 //! service: other nodes see the report, and test the suspect too.
@@ -98,17 +98,20 @@ impl Suspicion {
 pub(super) fn suspicions(reports: &Reports) -> BTreeMap<NodeId, Suspicion> {
     let mut by_target = BTreeMap::<NodeId, BTreeMap<NodeId, &ReachReport>>::new();
     for (author, verdicts) in reports {
-        for verdict in verdicts.iter().filter(|it| it.target != *author) {
+        for verdict in verdicts.iter().filter(|verdict| verdict.target != *author) {
             by_target.entry(verdict.target).or_default().insert(*author, verdict);
         }
     }
     let mut all = BTreeMap::new();
     for (target, verdicts) in by_target {
-        let found = verdicts.values().filter(|it| !it.only_confirms).filter_map(|it| it.obstacle.as_ref());
-        let Some(obstacle) = found.max_by_key(|it| it.stops_boots()) else { continue };
+        let found = verdicts
+            .values()
+            .filter(|verdict| !verdict.only_confirms)
+            .filter_map(|verdict| verdict.obstacle.as_ref());
+        let Some(obstacle) = found.max_by_key(|obstacle| obstacle.stops_boots()) else { continue };
         let mut suspicion = Suspicion { obstacle: obstacle.clone(), witnesses: Vec::new(), passes: 0 };
         for (author, verdict) in &verdicts {
-            if verdict.obstacle.as_ref().is_some_and(|it| it.stops_boots() == obstacle.stops_boots()) {
+            if verdict.obstacle.as_ref().is_some_and(|other| other.stops_boots() == obstacle.stops_boots()) {
                 suspicion.witnesses.push(*author);
             } else {
                 suspicion.passes += 1;
@@ -150,8 +153,8 @@ pub(super) fn obstacles(reports: &Reports, names: &HashMap<NodeId, &str>) -> Obs
 
 /// Returns how many addresses of the sorted `ring` lie between `tester` and `target`, counting upwards.
 pub(super) fn between(ring: &[Ipv4Addr], tester: Ipv4Addr, target: Ipv4Addr) -> usize {
-    let after_tester = ring.partition_point(|it| *it <= tester);
-    let before_target = ring.partition_point(|it| *it < target);
+    let after_tester = ring.partition_point(|node| *node <= tester);
+    let before_target = ring.partition_point(|node| *node < target);
     if tester < target { before_target - after_tester } else { ring.len() - after_tester + before_target }
 }
 
@@ -226,7 +229,7 @@ mod tests {
     fn two_isolated_ports_are_named_although_a_third_reaches_both() {
         let found = judged(&reports(&[&about_0(Some(Obstacle::Isolation)), &about_0(None)]));
         assert_eq!(
-            [0, 1, 2].map(|node| found.get(&id(node)).map(|it| it.is_confirmed)),
+            [0, 1, 2].map(|node| found.get(&id(node)).map(|blockage| blockage.is_confirmed)),
             [Some(false), Some(false), None]
         );
     }

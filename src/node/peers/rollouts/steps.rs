@@ -11,21 +11,21 @@ use rollout::{Report, Reports, Step};
 use tokio::time::Instant;
 
 use crate::peers::machine_states::{self, KnownState, Rank, States};
-use crate::tables::{News, Topic};
+use crate::tables::{RecordSubscription, Topic};
 
 /// Longest time for which the reader trusts the news alone. The table drops records without notice.
 const REVIEW: Duration = Duration::from_secs(60);
 
 /// The newest state of a machine, as far as rollouts need it.
 #[derive(Debug, Clone, Copy)]
-struct Newest {
+struct NewestState {
     rank: Rank,
     step: Step,
-    /// Whether its author has been seen as the machine's own node.
+    /// Whether the state's author has been seen as the machine's own node.
     is_own: bool,
 }
 
-impl Newest {
+impl NewestState {
     fn of(known: &KnownState) -> Self {
         Self { rank: known.rank(), step: known.state.step, is_own: false }
     }
@@ -51,7 +51,7 @@ fn is_node_of(node: NodeId, mac: Mac, nodes: &[MemberInfo]) -> bool {
 /// that node goes offline. `nodes` are sorted by id, and `before` is the previous result.
 pub(crate) fn reports(states: &States, nodes: &[MemberInfo], before: &Reports) -> Reports {
     let report = |(mac, known): (&Mac, &KnownState)| {
-        (mac.0, Newest::of(known).report(*mac, nodes, before.get(&mac.0).copied()))
+        (mac.0, NewestState::of(known).report(*mac, nodes, before.get(&mac.0).copied()))
     };
     states.iter().map(report).collect()
 }
@@ -65,7 +65,7 @@ pub(super) enum StepsChange {
 }
 
 impl StepsChange {
-    /// Applies it, and returns whether the `steps` differ afterwards.
+    /// Applies this change to `steps`, and returns whether they differ afterwards.
     pub(super) fn apply(self, steps: &mut Arc<Reports>) -> bool {
         match self {
             Self::All(all) if all != **steps => *steps = Arc::new(all),
@@ -79,8 +79,8 @@ impl StepsChange {
 /// Finds the changes of [`reports`].
 pub(super) struct StepReader {
     states: Topic<States>,
-    news: News,
-    newest: BTreeMap<Mac, Newest>,
+    news: RecordSubscription,
+    newest: BTreeMap<Mac, NewestState>,
     /// The nodes of the last read.
     nodes: Arc<[MemberInfo]>,
     /// When to read all states again; `None` if none has arrived since they were read.
@@ -124,8 +124,9 @@ impl StepReader {
 
     async fn read_all(&mut self, known: &Reports) -> Reports {
         self.review = None;
-        self.newest = self.states.read().await.iter().map(|(mac, state)| (*mac, Newest::of(state))).collect();
-        let report = |(mac, newest): (&Mac, &mut Newest)| {
+        self.newest =
+            self.states.read().await.iter().map(|(mac, state)| (*mac, NewestState::of(state))).collect();
+        let report = |(mac, newest): (&Mac, &mut NewestState)| {
             (mac.0, newest.report(*mac, &self.nodes, known.get(&mac.0).copied()))
         };
         self.newest.iter_mut().map(report).collect()
@@ -141,7 +142,7 @@ impl StepReader {
             self.review.get_or_insert_with(|| Instant::now() + REVIEW);
             let Ok(mac) = record.key.as_slice().try_into().map(Mac) else { continue };
             let old = self.newest.get(&mac).map(|newest| newest.rank);
-            match machine_states::decode(record).map(|(_, known)| Newest::of(&known)) {
+            match machine_states::decode(record).map(|(_, known)| NewestState::of(&known)) {
                 Some(new) if old.is_none_or(|old| !old.is_after(new.rank)) => {
                     self.newest.insert(mac, new);
                     changed.push(mac);

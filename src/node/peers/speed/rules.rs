@@ -1,4 +1,4 @@
-//! Core: when a node doubts its speed, and what the measurements of its witnesses prove.
+//! Core: decides when a node has its upload speed measured, and whether the measurements show that it is slow.
 //!
 //! A low rate alone proves nothing: the client may be slow, or all links are. So witnesses compare the node with
 //! other nodes, and all that leaves its interface counts for it, because a crowd or a job may share the link.
@@ -15,8 +15,9 @@ const IDLE: u64 = 8_000;
 const SLOWER: u64 = 6;
 /// Witnesses that must agree, so that one neighbour cannot take a node out of service.
 pub(super) const WITNESSES: usize = 2;
-/// Seconds in a row at a low rate before a test, and without content before the node stops watching.
+/// Seconds in a row at a low rate before a test.
 const SUSPICIOUS: u32 = 3;
+/// Seconds in a row without content before the node stops watching.
 const QUIET: u32 = 5;
 /// Pause after a test that has not found the node slow. It doubles each time, because slow clients come again.
 const FIRST_PAUSE: Duration = Duration::from_secs(10);
@@ -74,14 +75,14 @@ pub(super) enum SpeedResult {
 
 /// Judges what the witnesses have measured so far, while the interface had the load `peak`.
 pub(super) fn judge(measured: &[Measured], peak: Load) -> SpeedResult {
-    let own = measured.iter().map(|it| it.asker).fold(peak.sent, u64::max);
+    let own = measured.iter().map(|measurement| measurement.asker).fold(peak.sent, u64::max);
     if own >= FAST_ENOUGH {
         return SpeedResult::Normal;
     }
     if peak.is_disturbed() {
         return SpeedResult::Open;
     }
-    let others = measured.iter().filter_map(|it| it.other);
+    let others = measured.iter().filter_map(|measurement| measurement.other);
     let (faster, alike): (Vec<u64>, Vec<u64>) = others.partition(|other| is_far_slower(own, *other));
     if faster.len() >= WITNESSES {
         SpeedResult::Slow(own)
@@ -103,14 +104,14 @@ pub(super) enum Next {
 
 /// Decides when a node that counts as healthy tests itself.
 #[derive(Debug, Default)]
-pub(super) struct Suspicion {
+pub(super) struct SpeedWatch {
     low: u32,
     quiet: u32,
     /// The end of the last test, and the pause after it.
     tested: Option<(Instant, Duration)>,
 }
 
-impl Suspicion {
+impl SpeedWatch {
     pub(super) fn observe(&mut self, now: Instant, load: Load) -> Next {
         let is_low = (IDLE..FAST_ENOUGH).contains(&load.sent) && !load.is_disturbed();
         self.low = if is_low { self.low.saturating_add(1) } else { 0 };
@@ -172,7 +173,7 @@ mod tests {
     fn only_a_lasting_low_rate_causes_tests_and_they_become_rare() {
         let began = Instant::now();
         let tests = |load: Load| {
-            let mut suspicion = Suspicion::default();
+            let mut suspicion = SpeedWatch::default();
             let mut seconds = Vec::new();
             for second in 1..=100 {
                 let now = began + Duration::from_secs(second);
@@ -187,7 +188,7 @@ mod tests {
         for load in [sending(0), sending(25 * MBIT), Load { received: 25 * MBIT, ..sending(MBIT) }] {
             assert!(tests(load).is_empty(), "{load:?}");
         }
-        let mut suspicion = Suspicion::default();
+        let mut suspicion = SpeedWatch::default();
         let last = (0..QUIET).map(|_| suspicion.observe(began, sending(1000))).collect::<Vec<_>>().pop();
         assert_eq!(last, Some(Next::Rest));
     }

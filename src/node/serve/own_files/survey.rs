@@ -70,7 +70,7 @@ impl Task for FilesSurvey {
 struct Listed {
     name: String,
     size: u64,
-    /// When its inode changed, in seconds and nanoseconds.
+    /// When the file's inode changed, in seconds and nanoseconds.
     changed: (i64, i64),
 }
 

@@ -17,7 +17,7 @@ impl Script<'_> {
     /// Renders the configuration.
     pub(crate) fn render_for_grub(&self) -> String {
         let peers: Vec<String> =
-            self.peers.iter().take(MAX_SCRIPT_PEERS).map(|it| it.ip().to_string()).collect();
+            self.peers.iter().take(MAX_SCRIPT_PEERS).map(|peer| peer.ip().to_string()).collect();
         let line = quoted_line(&self.retaining(self.kernel_cmdline(MAC, "")));
         let line = line.replace(&format!("bootfabric.mac={MAC}"), "bootfabric.mac=$net_default_mac");
         format!(

@@ -13,7 +13,7 @@ use crate::peers::publish::Publisher;
 use crate::peers::settings::SettingsClient;
 use crate::serve::missing_files::FileFinder;
 use crate::tables::SwarmView;
-use crate::transfer::distant::Distant;
+use crate::transfer::distant::DistantFetcher;
 
 impl Wiring {
     pub(super) fn view(&self) -> Arc<dyn SwarmView> {
@@ -38,8 +38,8 @@ impl Wiring {
         }
     }
 
-    pub(super) fn distant(&self) -> Distant {
-        Distant { swarm: self.swarm.clone(), exchange: self.exchange.clone(), key: self.key.clone() }
+    pub(super) fn distant(&self) -> DistantFetcher {
+        DistantFetcher { swarm: self.swarm.clone(), exchange: self.exchange.clone(), key: self.key.clone() }
     }
 
     pub(super) fn holders(&self) -> Holders {

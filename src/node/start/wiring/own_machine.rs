@@ -10,7 +10,7 @@ use tokio::sync::mpsc;
 
 use super::Wiring;
 use crate::content::images::Images;
-use crate::content::replicas::Keeper;
+use crate::content::replicas::ReplicaKeeper;
 use crate::content::reporting::CopyReporter;
 use crate::content::sharing::Sharing;
 use crate::content::unpack::Unpacker;
@@ -23,7 +23,7 @@ use crate::own::hosts::Hosts;
 use crate::own::lazy_root::LazyRoot;
 use crate::own::lease::LeaseClient;
 use crate::own::lease::ipv6::Ipv6LeaseClient;
-use crate::own::network::{Network, NetworkClient, Repairs, Serving};
+use crate::own::network::{Network, NetworkClient, Repairs, ServingCheck};
 use crate::own::settings::OwnSettings;
 use crate::own::soft_reboot::Comparison;
 use crate::own::system::background::{Journal, Packages};
@@ -91,7 +91,7 @@ impl Wiring {
             held: write.held,
             room_fault: self.fault_slot(FaultSource::Room),
         });
-        self.tasks.spawn(Keeper {
+        self.tasks.spawn(ReplicaKeeper {
             options: Arc::clone(options),
             store: Arc::new(self.fetcher()),
             releases: read.releases(),
@@ -160,7 +160,7 @@ impl Wiring {
             new_address: write.new_address,
             nics: write.nics,
             repairs: Repairs::default(),
-            serving: Serving::new(
+            serving: ServingCheck::new(
                 self.read.link.get().name,
                 self.read.settings.clone(),
                 self.read.services.clone(),

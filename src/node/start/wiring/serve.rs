@@ -8,7 +8,7 @@ use pxe::files::BootFiles;
 
 use super::{Views, Wiring};
 use crate::content::foreign::ForeignImages;
-use crate::content::once::absence::Absence;
+use crate::content::once::absence::LinkLossWatch;
 use crate::content::relay::Relay;
 use crate::control::pages::Pages;
 use crate::peers::identities::Applicants;
@@ -60,7 +60,7 @@ impl Wiring {
             services: services.reader(),
             site,
         });
-        self.tasks.spawn(Absence {
+        self.tasks.spawn(LinkLossWatch {
             swarm: self.swarm.clone(),
             link: read.link.clone(),
             members: read.members.clone(),

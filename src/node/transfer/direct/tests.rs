@@ -14,7 +14,7 @@ use crate::transfer::blobs::blob_for_peer;
 
 struct Files {
     store: Store,
-    /// Whether it ignores queries.
+    /// Whether the service ignores queries.
     ignores_queries: bool,
 }
 
@@ -60,7 +60,7 @@ impl Node {
         file.write_all_at(b"damage", self.blob.index().entry(chunk).unwrap().offset).unwrap();
     }
 
-    async fn fetch(&self, direct: &mut Direct) -> Answer {
+    async fn fetch(&self, direct: &mut DirectDownloader) -> Answer {
         let index = self.blob.index();
         direct.fetch(self.holder.clone(), index, 0..index.count()).await
     }
@@ -73,7 +73,7 @@ async fn a_download_leaves_a_node_that_crawls() {
     let lacking = Node::start(None, false);
     lacking.blob.withdraw(&[(0..1).into()]).unwrap();
     let fast = Node::start(None, false);
-    let mut direct = Direct::default();
+    let mut direct = DirectDownloader::default();
     direct.set(vec![slow.holder.clone(), lacking.holder.clone(), fast.holder.clone()]);
     let (chunks, outcome) = slow.fetch(&mut direct).await;
     assert_eq!(outcome, Outcome::Outrun);
@@ -86,7 +86,7 @@ async fn the_sender_of_a_wrong_chunk_drops_it_or_counts_as_a_liar() {
     for (ignores_queries, expected) in [(false, Outcome::Damaged), (true, Outcome::WrongBytes)] {
         let node = Node::start(None, ignores_queries);
         node.damage(2);
-        let (chunks, outcome) = node.fetch(&mut Direct::default()).await;
+        let (chunks, outcome) = node.fetch(&mut DirectDownloader::default()).await;
         assert_eq!((chunks.len(), outcome), (2, expected));
         assert_eq!(node.blob.is_complete(), ignores_queries);
         if !ignores_queries {

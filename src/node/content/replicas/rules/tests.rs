@@ -55,9 +55,9 @@ fn two_copies_remain_if_all_nodes_delete_at_once_whatever_they_have_heard() {
         for &me in &holders {
             let mut seen = nodes.clone();
             seen.retain(|node| node.node == id(me) || random.u8(..4) > 0);
-            let heard: Vec<u8> =
-                holders.iter().copied().filter(|it| *it == me || random.u8(..4) > 0).collect();
-            left += usize::from(!with_duty(Duty::Free, &gpu, &seen, &heard).contains(&me));
+            let known_holders: Vec<u8> =
+                holders.iter().copied().filter(|holder| *holder == me || random.u8(..4) > 0).collect();
+            left += usize::from(!with_duty(Duty::Free, &gpu, &seen, &known_holders).contains(&me));
         }
         assert!(left >= holders.len().min(REPLICAS), "seed {seed}");
     }

@@ -85,7 +85,11 @@ impl Machine {
     }
 
     fn uses(&self, value: &str) -> bool {
-        self.trial.applied.iter().flat_map(|it| it.values()).any(|it| it.value == Hash::of(value.as_bytes()))
+        self.trial
+            .applied
+            .iter()
+            .flat_map(|applied| applied.values())
+            .any(|version| version.value == Hash::of(value.as_bytes()))
     }
 
     fn has(&self, text: &str) -> bool {
@@ -215,7 +219,7 @@ fn undone_entries_are_tried_again_only_if_one_changes_or_the_operator_asks() {
                 .withheld()
                 .values()
                 .flatten()
-                .all(|it| machine.trial.sources().contains(&it.source))
+                .all(|version| machine.trial.sources().contains(&version.source))
         );
     }
     assert_eq!((machine.trial.undone().count(), machine.trial.sources().len()), (0, 1));
