@@ -37,7 +37,7 @@ pub(crate) fn wait(boot: &mut Boot) -> anyhow::Result<()> {
     // In later phases the agent holds data that a new one would lose.
     let may_claim = boot.phase() == "release" && matches!(own.source, KeySource::Memory | KeySource::List);
     while let Some(waiting) =
-        boot.view.waiting.clone().filter(|it| boot.now().saturating_sub(it.at) < SILENCE)
+        boot.view.waiting.clone().filter(|waiting| boot.now().saturating_sub(waiting.at) < SILENCE)
     {
         let text = for_console(&waiting, &own, boot.phase());
         if text != shown {
@@ -107,7 +107,7 @@ fn for_console(waiting: &Waiting, own: &Identity, phase: &str) -> String {
     if !own.refusal.is_empty() {
         lines.push(format!("the list does not admit it: {}", own.refusal));
         lines.push(
-            identity::uuid().map_or("it has no UUID of its own".into(), |it| format!("its UUID is {it}")),
+            identity::uuid().map_or("it has no UUID of its own".into(), |uuid| format!("its UUID is {uuid}")),
         );
     }
     lines.push(format!("what to do: {}", waiting.remedy));

@@ -62,7 +62,7 @@ pub(crate) struct Agent {
     due: Option<Duration>,
     /// Whether PID 1 has detached it: if it dies it is not started again.
     detached: bool,
-    /// Whether it was told to end.
+    /// Whether PID 1 has asked the agent to exit.
     ending: bool,
 }
 
@@ -72,7 +72,7 @@ struct Running {
     stdout: ChildStdout,
     lines: LineBuffer,
     since: Duration,
-    /// Whether it was told to enter the new root.
+    /// Whether PID 1 has asked the agent to enter the new root.
     entering: bool,
 }
 

@@ -24,9 +24,9 @@ pub(crate) const UNPACK: &str = "unpack";
 /// The blob of a root.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct Blob {
-    /// Its hash: 64 hexadecimal digits.
+    /// The blob's hash: 64 hexadecimal digits.
     pub(crate) id: String,
-    /// Its size in bytes.
+    /// The blob's size in bytes.
     pub(crate) bytes: u64,
     /// Number of peers it came from.
     pub(crate) sources: usize,
@@ -66,7 +66,7 @@ pub(crate) struct Memory {
 /// The size of a root.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct RootListing {
-    /// Bytes of its files, in whole pages.
+    /// Bytes of the root's files, in whole pages.
     pub(crate) bytes: u64,
     /// Number of files, directories and other entries.
     pub(crate) files: u64,

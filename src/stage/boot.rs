@@ -13,7 +13,7 @@ use model::kernel_cmdline::KernelCmdline;
 use crate::agent::Agent;
 use crate::agent_view::{AgentView, ROOT, UNPACK};
 use crate::console::Console;
-use crate::essentials::Essentials;
+use crate::essentials::MachineSummary;
 use crate::event_sink::EventSink;
 use crate::found_disks::Disks;
 use crate::init::Init;
@@ -294,7 +294,7 @@ impl Boot {
     /// Shows what a bug report needs, in at most `room` rows.
     pub(crate) fn show_essentials(&mut self, room: usize) {
         let nics = self.stand_ins.with_own_addresses(nics());
-        let essentials = Essentials::read(&self.raw_line, self.view.release.clone(), nics);
+        let essentials = MachineSummary::read(&self.raw_line, self.view.release.clone(), nics);
         self.console.print_again(&essentials.text(room));
     }
 

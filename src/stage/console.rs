@@ -80,12 +80,13 @@ impl Console {
     fn use_terminals(&mut self, choice: choice::Choice) {
         // Under its own name, so that it is not opened a second time, and can control a shell.
         if let Some(path) = choice.main
-            && let Some(main) = self.terminals.iter_mut().find(|it| it.device.path == Path::new(CONSOLE))
+            && let Some(main) =
+                self.terminals.iter_mut().find(|terminal| terminal.device.path == Path::new(CONSOLE))
         {
             main.device.path = path;
         }
         for device in choice.devices {
-            if self.terminals.iter().all(|it| it.device.path != device.path) {
+            if self.terminals.iter().all(|terminal| terminal.device.path != device.path) {
                 let mut terminal = Terminal::open(device);
                 terminal.write(&self.history, false);
                 self.terminals.push(terminal);

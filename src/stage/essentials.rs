@@ -22,7 +22,7 @@ const LINE_ROWS: usize = 6;
 
 /// What a bug report needs to know.
 #[derive(Debug)]
-pub(crate) struct Essentials {
+pub(crate) struct MachineSummary {
     program: String,
     image: String,
     machine: String,
@@ -31,7 +31,7 @@ pub(crate) struct Essentials {
     line: String,
 }
 
-impl Essentials {
+impl MachineSummary {
     /// Reads them for a machine with the kernel `line`, the `release` if it is verified, and the interfaces `nics`.
     pub(crate) fn read(line: &str, release: Option<String>, nics: Vec<Nic>) -> Self {
         let parsed = Parsed::read(line).line;
@@ -146,7 +146,7 @@ mod tests {
             remedy in "[a-z ]{0,900}",
         ) {
             let nics = vec![name.clone(); nics];
-            let essentials = Essentials { program: name.clone(), image: name.clone(), machine: name, nics, line };
+            let essentials = MachineSummary { program: name.clone(), image: name.clone(), machine: name, nics, line };
             let report = Report::Failed { took: Duration::ZERO, error: &error, remedy: &remedy, retry_in: Duration::ZERO };
             let mut screen = Screen::default();
             let shown = screen.lines(&essentials.text(room_above("link", &report))) + &screen.report("link", &report);

@@ -15,9 +15,9 @@ const CANDIDATES: [&str; 4] = ["/sbin/init", "/usr/lib/systemd/systemd", "/lib/s
 /// The init of a root.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct Init {
-    /// Its path in the root.
+    /// The init's path in the root.
     pub(crate) path: PathBuf,
-    /// Whether it is systemd.
+    /// Whether the init is systemd.
     pub(crate) is_systemd: bool,
 }
 

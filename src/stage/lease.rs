@@ -1,7 +1,7 @@
 //! Gets an address by DHCP, for a machine that has started a signed image: no boot script has named one.
-//! One that starts from its disk asks briefly.
+//! A machine that starts from its disk uses a short timeout.
 //!
-//! If the firmware has not named the NIC either, it asks on all NICs at once.
+//! If the firmware has not named the NIC either, the machine asks on all NICs at once.
 //! A machine whose firmware has booted over IPv6 asks only over that. Any other tries IPv6 when IPv4 gets no answer.
 
 mod asker;
@@ -15,9 +15,9 @@ use linux::efi::Variables;
 use linux::interface::SLOWEST_LINK;
 use machine::network::netlink;
 
-use self::asker::Asker;
-pub(crate) use self::asker::Wish;
-use self::choice::Merits;
+use self::asker::DhcpClient;
+pub(crate) use self::asker::PreferredAddress;
+use self::choice::LeaseScore;
 pub(crate) use self::granted::Lease;
 use crate::boot::Boot;
 use crate::nic::{Nic, candidates, nics};
@@ -26,7 +26,7 @@ use crate::reachability::PossibleNetwork;
 
 /// Time without any lease after which the phase fails.
 const TIMEOUT: Duration = Duration::from_secs(19);
-/// The same for a start from the disk: two DISCOVERs, and the last standby of the second.
+/// The timeout for a start from the disk: two DISCOVERs, and the last standby of the second.
 const SHORT_TIMEOUT: Duration = Duration::from_millis(2500);
 /// How often PID 1 looks for packets and for NICs.
 const POLL: Duration = Duration::from_millis(20);
@@ -36,12 +36,12 @@ const IPV6_AFTER: Duration = Duration::from_secs(8);
 /// How many servers of one lease are tried.
 const MAX_SERVERS: usize = 4;
 
-/// A NIC with a link, on which the machine asks.
-struct Asking {
+/// The DHCP clients of one NIC that has a link, and the lease that they have got.
+struct NicClients {
     nic: Nic,
     since: Duration,
-    askers: Vec<Asker>,
-    lease: Option<(Lease, Merits)>,
+    clients: Vec<DhcpClient>,
+    lease: Option<(Lease, LeaseScore)>,
 }
 
 /// Asks on each NIC that the machine may boot over, and returns the best one with its lease.
@@ -49,11 +49,11 @@ struct Asking {
 pub(crate) fn get(boot: &mut Boot, failed: &[Ipv4Net]) -> Result<(Nic, Lease), PhaseError> {
     let began = boot.now();
     let is_ipv6 = Variables::of_this_machine().is_some_and(|variables| variables.has_booted_over_ipv6());
-    let wish = if is_ipv6 { Wish::Ipv6(None) } else { Wish::Ipv4(None) };
+    let preferred = if is_ipv6 { PreferredAddress::Ipv6(None) } else { PreferredAddress::Ipv4(None) };
     let mut first_lease = None;
     let mut list_at = Duration::ZERO;
     let mut nics = Vec::new();
-    let mut asking = Vec::<Asking>::new();
+    let mut per_nic = Vec::<NicClients>::new();
     // The right NIC may be one that has no link yet.
     let timeout =
         |nics: &[Nic]| if nics.iter().all(|nic| nic.carrier) { TIMEOUT } else { TIMEOUT + SLOWEST_LINK };
@@ -65,24 +65,24 @@ pub(crate) fn get(boot: &mut Boot, failed: &[Ipv4Net]) -> Result<(Nic, Lease), P
             end = end.max(began + timeout(&nics));
         }
         for nic in nics.iter().filter(|nic| nic.carrier) {
-            if asking.iter().all(|it| it.nic.index != nic.index) {
-                asking.push(Asking::new(nic, boot.now(), wish)?);
+            if per_nic.iter().all(|client| client.nic.index != nic.index) {
+                per_nic.push(NicClients::new(nic, boot.now(), preferred)?);
             }
         }
-        for client in asking.iter_mut().filter(|client| client.lease.is_none()) {
+        for client in per_nic.iter_mut().filter(|client| client.lease.is_none()) {
             let Some(lease) = client.poll(boot.now()) else { continue };
-            let merits = Merits {
+            let score = LeaseScore {
                 failures: failed.iter().filter(|network| **network == lease.address.trunc()).count(),
                 reaches_node: nics.len() > 1 && reaches_node(boot, &client.nic, &lease),
                 is_named: lease.name.is_some(),
             };
-            client.lease = Some((lease, merits));
+            client.lease = Some((lease, score));
             first_lease.get_or_insert(boot.now());
         }
-        let leased = |nic: &Nic| asking.iter().find(|it| it.nic.index == nic.index)?.lease.as_ref();
+        let leased = |nic: &Nic| per_nic.iter().find(|client| client.nic.index == nic.index)?.lease.as_ref();
         let leases: Vec<_> = nics.iter().map(leased).collect();
-        let merits: Vec<_> = leases.iter().map(|lease| lease.map(|(_, merits)| *merits)).collect();
-        let best = first_lease.and_then(|first| choice::choose(&merits, boot.now() - first));
+        let scores: Vec<_> = leases.iter().map(|lease| lease.map(|(_, score)| *score)).collect();
+        let best = first_lease.and_then(|first| choice::choose(&scores, boot.now() - first));
         if let Some((nic, (lease, _))) = best.and_then(|best| nics.get(best).zip(*leases.get(best)?)) {
             return Ok((nic.clone(), lease.clone()));
         }
@@ -91,7 +91,8 @@ pub(crate) fn get(boot: &mut Boot, failed: &[Ipv4Net]) -> Result<(Nic, Lease), P
         boot.show_waiting("address", boot.now() - began, "a DHCP server");
         boot.turn(POLL);
     }
-    let names: Vec<_> = asking.iter().map(|it| format!("{} ({})", it.nic.name, it.nic.mac)).collect();
+    let names: Vec<_> =
+        per_nic.iter().map(|client| format!("{} ({})", client.nic.name, client.nic.mac)).collect();
     if names.is_empty() {
         return Err(
             PhaseError::message("the link is gone").with_remedy("check the cable and the switch port")
@@ -101,12 +102,12 @@ pub(crate) fn get(boot: &mut Boot, failed: &[Ipv4Net]) -> Result<(Nic, Lease), P
         .with_remedy("check that a node runs on this switch, and that its pool has a free address"))
 }
 
-/// Asks on one NIC for the address of the `wish`, or for any other; `None` if no server answers soon.
-pub(crate) fn get_again(boot: &mut Boot, nic: &Nic, wish: Wish) -> Option<Lease> {
-    let mut asking = Asker::new(nic, boot.now(), wish).ok()?;
+/// Requests the `preferred` address on one NIC, but accepts any other; `None` if no server answers soon.
+pub(crate) fn get_again(boot: &mut Boot, nic: &Nic, preferred: PreferredAddress) -> Option<Lease> {
+    let mut client = DhcpClient::new(nic, boot.now(), preferred).ok()?;
     let end = boot.now() + SHORT_TIMEOUT;
     while boot.now() < end {
-        if let Some(lease) = asking.poll(boot.now()) {
+        if let Some(lease) = client.poll(boot.now()) {
             return Some(lease);
         }
         boot.turn(POLL);
@@ -128,18 +129,23 @@ fn nics_up(boot: &mut Boot) -> Result<Vec<Nic>, PhaseError> {
     Ok(nics)
 }
 
-impl Asking {
-    fn new(nic: &Nic, now: Duration, wish: Wish) -> anyhow::Result<Self> {
-        Ok(Self { nic: nic.clone(), since: now, askers: vec![Asker::new(nic, now, wish)?], lease: None })
+impl NicClients {
+    fn new(nic: &Nic, now: Duration, preferred: PreferredAddress) -> anyhow::Result<Self> {
+        Ok(Self {
+            nic: nic.clone(),
+            since: now,
+            clients: vec![DhcpClient::new(nic, now, preferred)?],
+            lease: None,
+        })
     }
 
     /// Reads the answers, and sends what is due. Returns the lease once a server has granted one.
     fn poll(&mut self, now: Duration) -> Option<Lease> {
-        if now >= self.since + IPV6_AFTER && !self.askers.iter().any(Asker::is_ipv6) {
+        if now >= self.since + IPV6_AFTER && !self.clients.iter().any(DhcpClient::is_ipv6) {
             // The NIC may be gone, and the phase reports that.
-            self.askers.extend(Asker::new(&self.nic, now, Wish::Ipv6(None)).ok());
+            self.clients.extend(DhcpClient::new(&self.nic, now, PreferredAddress::Ipv6(None)).ok());
         }
-        self.askers.iter_mut().find_map(|asker| asker.poll(now))
+        self.clients.iter_mut().find_map(|client| client.poll(now))
     }
 }
 

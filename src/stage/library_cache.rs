@@ -37,8 +37,11 @@ pub(crate) fn is_current(root: &Path) -> bool {
         let names = |directory: &str| opened.names(directory).unwrap_or_default();
         let is_usual =
             |directory: &&String| USUAL.iter().any(|usual| Path::new(directory).starts_with(usual));
-        if directories.iter().filter(|it| !is_usual(it)).any(|it| names(it).is_empty())
-            || EXTENSIONS.iter().any(|it| !names(it).is_empty())
+        if directories
+            .iter()
+            .filter(|directory| !is_usual(directory))
+            .any(|directory| names(directory).is_empty())
+            || EXTENSIONS.iter().any(|directory| !names(directory).is_empty())
         {
             return None;
         }

@@ -22,7 +22,7 @@ use operator::home::address::LastAddress;
 
 use self::explain::Findings;
 use crate::boot::Boot;
-use crate::lease::Wish;
+use crate::lease::PreferredAddress;
 use crate::modules::{Modules, orphan_nics};
 use crate::nic::{self, Nic, candidates, nics};
 use crate::phase::PhaseError;
@@ -263,13 +263,13 @@ pub(crate) fn give_up_nic(boot: &mut Boot) -> Result<(), PhaseError> {
 /// Asks DHCP for the address that a machine with a store on its disk had last. It may have been moved to another subnet.
 fn ask_for_last_address(boot: &mut Boot) {
     let Some(nic) = boot.nic.clone().filter(|nic| nic.carrier) else { return };
-    let wish = match LastAddress::read(STORE.as_ref(), nic.mac) {
+    let preferred = match LastAddress::read(STORE.as_ref(), nic.mac) {
         Some(LastAddress { address, families: Families::Ipv6(prefix), .. }) => {
-            Wish::Ipv6(Some(prefix.address(address.addr())))
+            PreferredAddress::Ipv6(Some(prefix.address(address.addr())))
         }
-        last => Wish::Ipv4(last.map(|last| last.address.addr())),
+        last => PreferredAddress::Ipv4(last.map(|last| last.address.addr())),
     };
-    let Some(lease) = lease::get_again(boot, &nic, wish) else { return };
+    let Some(lease) = lease::get_again(boot, &nic, preferred) else { return };
     let granted = Parsed::read(&lease.words()).line;
     let line = &mut boot.line;
     line.gateway = lease.gateway.or(line.gateway.filter(|gateway| lease.address.contains(gateway)));

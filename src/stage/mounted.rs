@@ -64,16 +64,16 @@ impl fmt::Display for RootKind {
 /// A mounted root.
 #[derive(Debug)]
 pub(crate) struct MountedRoot {
-    /// Its blob.
+    /// The root's blob.
     pub(crate) blob: Blob,
-    /// Its init.
+    /// The root's init.
     pub(crate) init: Init,
 }
 
 /// A root whose reads go through the reader.
 #[derive(Debug)]
 pub(crate) struct LazyRoot {
-    /// Its blob.
+    /// The root's blob.
     pub(crate) blob: Blob,
     /// The device to mount.
     pub(crate) device: LoopDevice,

@@ -44,13 +44,13 @@ impl StandIns {
 /// A physical Ethernet interface.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct Nic {
-    /// Its name: `eth0`.
+    /// The interface's name: `eth0`.
     pub(crate) name: String,
-    /// Its index: the kernel counts interfaces in the order in which it finds them.
+    /// The interface's index: the kernel counts interfaces in the order in which it finds them.
     pub(crate) index: LinkIndex,
-    /// Its MAC address.
+    /// The interface's MAC address.
     pub(crate) mac: Mac,
-    /// Whether it has a link. Always false while the interface is down.
+    /// Whether the interface has a link. Always false while it is down.
     pub(crate) carrier: bool,
 }
 

@@ -21,7 +21,7 @@ use std::time::Duration;
 
 /// One step of the first stage.
 pub(crate) struct Phase<C> {
-    /// Its name on the console and in events. Never changes: programs read it.
+    /// The phase's name on the console and in events. Never changes: programs read it.
     pub(crate) name: &'static str,
     /// Longest time without progress before the phase fails.
     /// The phase itself must enforce it: a system call that hangs is not interrupted.
@@ -169,13 +169,13 @@ mod tests {
 
     /// A host whose clock advances only while it pauses.
     #[derive(Default)]
-    struct Bench {
+    struct FakeHost {
         now: Duration,
         log: Vec<String>,
         failures: u32,
     }
 
-    impl Host for Bench {
+    impl Host for FakeHost {
         fn now(&self) -> Duration {
             self.now
         }
@@ -191,12 +191,12 @@ mod tests {
 
     fn phase(
         name: &'static str,
-        run: fn(&mut Bench, Duration) -> Result<String, PhaseError>,
-    ) -> Phase<Bench> {
+        run: fn(&mut FakeHost, Duration) -> Result<String, PhaseError>,
+    ) -> Phase<FakeHost> {
         Phase { name, deadline: Duration::from_secs(9), retry: RETRY, remedy: "the phase's advice", run }
     }
 
-    fn succeeds_at_the_third_attempt(bench: &mut Bench, _: Duration) -> Result<String, PhaseError> {
+    fn succeeds_at_the_third_attempt(bench: &mut FakeHost, _: Duration) -> Result<String, PhaseError> {
         bench.now += Duration::from_millis(10);
         bench.failures += 1;
         match bench.failures {
@@ -208,7 +208,7 @@ mod tests {
 
     #[test]
     fn a_phase_is_tried_again_until_it_succeeds() {
-        let mut bench = Bench::default();
+        let mut bench = FakeHost::default();
         run_all(
             &[phase("link", succeeds_at_the_third_attempt), phase("next", |_, _| Ok(String::new()))],
             &mut bench,
@@ -228,7 +228,7 @@ mod tests {
 
     #[test]
     fn a_panic_is_a_failure() {
-        let mut bench = Bench::default();
+        let mut bench = FakeHost::default();
         run_all(
             &[phase("odd", |bench, _| {
                 bench.failures += 1;
@@ -243,7 +243,7 @@ mod tests {
 
     #[test]
     fn a_phase_gets_its_deadline() {
-        let mut bench = Bench::default();
+        let mut bench = FakeHost::default();
         run_all(&[phase("p", |_, deadline| Ok(format!("{deadline:?}")))], &mut bench);
         assert!(bench.log[1].contains("9s"), "{:?}", bench.log);
     }

@@ -50,7 +50,7 @@ impl ProgressMeter {
         Some(last.saturating_sub(first) as f64 / span.as_secs_f64())
     }
 
-    /// Formats it: `[####------]  41 %  23.1/56.0 MiB  12.3 MiB/s`
+    /// Formats the progress: `[####------]  41 %  23.1/56.0 MiB  12.3 MiB/s`
     pub(crate) fn text(&self) -> String {
         let bytes = self.samples.back().map_or(0, |&(_, bytes)| bytes);
         let done = part(bytes, self.total, BAR as u64) as usize;

@@ -9,7 +9,7 @@ use nix::unistd::Pid;
 /// A process that ended.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct Exit {
-    /// Its process id.
+    /// The id of the process.
     pub(crate) pid: Pid,
     termination: Termination,
 }
@@ -21,7 +21,7 @@ enum Termination {
 }
 
 impl Exit {
-    /// Whether it exited with status 0.
+    /// Whether the process exited with status 0.
     pub(crate) fn is_success(&self) -> bool {
         self.termination == Termination::Status(0)
     }

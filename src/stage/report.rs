@@ -1,7 +1,7 @@
 //! Reports failures of the first stage, and the start of the root's init, to the node that served the boot script.
 //!
 //! Sends a small HTTP request, `GET /report/PHASE/ERROR`, on a thread of its own. Nothing waits for the answer: the
-//! console shows every failure as well. A failure takes the [log](model::boot_log) along.
+//! console shows every failure as well. A failure report includes the [log](model::boot_log).
 //! Phases before `address` cannot report, because they have no network.
 
 use std::net::SocketAddr;

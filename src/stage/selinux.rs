@@ -22,9 +22,9 @@ const ANY_PROGRAM: &str = "/usr/bin/bootfabric";
 /// The labels of the node's own files.
 #[derive(Debug)]
 pub(crate) struct OwnLabels {
-    /// That of the program, which decides the domain of the service.
+    /// The label of the program, which decides the domain of the service.
     pub(crate) program: String,
-    /// That of the state directory and all in it.
+    /// The label of the state directory and all in it.
     pub(crate) state: String,
 }
 

@@ -120,8 +120,9 @@ fn mask_measurements(run: &Path, root: &RootDir) -> io::Result<()> {
     let multiarch = format!("/{}-linux-gnu", std::env::consts::ARCH);
     let directories =
         ["/usr/lib", "/lib"].map(|base| ["", "64", &multiarch].map(|end| format!("{base}{end}")));
-    let has =
-        |name: &&str| directories.as_flattened().iter().any(|it| root.file(format!("{it}/{name}")).is_ok());
+    let has = |name: &&str| {
+        directories.as_flattened().iter().any(|directory| root.file(format!("{directory}/{name}")).is_ok())
+    };
     if TPM_LIBRARIES.iter().all(has) {
         return Ok(());
     }

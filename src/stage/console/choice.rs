@@ -68,7 +68,10 @@ mod tests {
         write(&sys, "class/tty/console/active", active);
         write(&sys, "class/tty/tty0/active", "tty1\n");
         let choice = of_machine(root.path(), line);
-        assert_eq!(choice.main, active.split_whitespace().last().map(|it| root.path().join("dev").join(it)));
+        assert_eq!(
+            choice.main,
+            active.split_whitespace().last().map(|name| root.path().join("dev").join(name))
+        );
         let show = |device: &Device| {
             let baud = device.baud.map_or_default(|baud| format!(",{baud}"));
             format!("{}{baud}", device.path.file_name().unwrap().display())

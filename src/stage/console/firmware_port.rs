@@ -19,7 +19,7 @@ const USUAL_BAUD: u32 = 115_200;
 /// A serial port.
 #[derive(Debug, PartialEq, Eq)]
 pub(super) struct Port {
-    /// Its name in Linux: `ttyS1`.
+    /// The port's name in Linux: `ttyS1`.
     pub(super) name: String,
     pub(super) baud: u32,
 }

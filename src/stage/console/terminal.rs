@@ -23,7 +23,7 @@ pub(super) struct Device {
 }
 
 impl Device {
-    /// Opens it without waiting for a modem's carrier, and sets its speed.
+    /// Opens the device without waiting for a modem's carrier, and sets its speed.
     fn open(&self) -> io::Result<File> {
         let flags = OFlag::O_NONBLOCK | OFlag::O_NOCTTY;
         let file = OpenOptions::new().read(true).write(true).custom_flags(flags.bits()).open(&self.path)?;
@@ -64,7 +64,7 @@ impl Terminal {
         Self { file: device.open().ok(), device, queue: Queue::default() }
     }
 
-    /// Opens it for a program that expects reads and writes to block.
+    /// Opens the terminal for a program that expects reads and writes to block.
     pub(super) fn open_for_shell(&self) -> io::Result<File> {
         if self.file.is_none() {
             return Err(io::ErrorKind::NotConnected.into());

@@ -21,31 +21,31 @@ const UUID_FILE: &str = "/sys/class/dmi/id/product_uuid";
 
 /// The family to ask in, and the address that the machine prefers.
 #[derive(Debug, Clone, Copy)]
-pub(crate) enum Wish {
+pub(crate) enum PreferredAddress {
     Ipv4(Option<Ipv4Addr>),
     Ipv6(Option<Ipv6Addr>),
 }
 
-/// A client with its socket.
-pub(super) enum Asker {
+/// A DHCPv4 or DHCPv6 client with its socket.
+pub(super) enum DhcpClient {
     Ipv4(UdpSocket, Box<host::Client>),
     Ipv6(ClientSocket, client::Client),
 }
 
-impl Asker {
-    pub(super) fn new(nic: &Nic, now: Duration, wish: Wish) -> anyhow::Result<Self> {
+impl DhcpClient {
+    pub(super) fn new(nic: &Nic, now: Duration, preferred: PreferredAddress) -> anyhow::Result<Self> {
         let context = || format!("cannot use DHCP on {}", nic.name);
         let machine = std::fs::read_to_string(UUID_FILE).unwrap_or_default().trim().parse().ok();
         let identity = Identity { mac: nic.mac.0, machine };
         // The kernel may not have random bytes yet, and the number only tells this machine's boots apart.
         let [_, _, mac_end @ ..] = nic.mac.0;
         let transaction = now.subsec_nanos() ^ u32::from_be_bytes(mac_end);
-        Ok(match wish {
-            Wish::Ipv4(wanted) => {
+        Ok(match preferred {
+            PreferredAddress::Ipv4(wanted) => {
                 let client = host::Client::new(identity, transaction, wanted);
                 Self::Ipv4(open(nic).with_context(context)?, Box::new(client))
             }
-            Wish::Ipv6(wanted) => {
+            PreferredAddress::Ipv6(wanted) => {
                 let socket = ClientSocket::open(&Interface::find(&nic.name)?).with_context(context)?;
                 let fabric = *FabricTag::of(trust_root::read()?.as_bytes()).as_bytes();
                 Self::Ipv6(socket, client::Client::new(identity, fabric, transaction, wanted))

@@ -1,4 +1,4 @@
-//! Turns a lease into words of the kernel command line.
+//! Turns a DHCP lease into parameters of the kernel command line.
 
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 
@@ -47,7 +47,7 @@ impl Lease {
         })
     }
 
-    /// Returns it as words of a kernel command line.
+    /// Formats the lease as parameters of a kernel command line.
     pub(crate) fn words(&self) -> String {
         let mut words = vec![format!("bootfabric.address={}", self.address)];
         words.push(network_arguments(self.families, &self.servers));

@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 use linux::module_index::ModuleIndex;
 
 use super::policy::Policy;
-use super::sysfs::Orphan;
+use super::sysfs::NicWithoutInterface;
 
 /// What is wrong with the NICs that have no interface.
 #[derive(Debug, PartialEq, Eq)]
@@ -29,12 +29,12 @@ pub(super) struct Drivers<'a> {
 
 impl Drivers<'_> {
     /// Explains the `orphans`. Returns `None` if there are none.
-    pub(super) fn diagnose(&self, orphans: &[Orphan]) -> Option<Diagnosis> {
+    pub(super) fn diagnose(&self, orphans: &[NicWithoutInterface]) -> Option<Diagnosis> {
         let nics: Vec<String> = orphans.iter().map(|orphan| self.describe(orphan)).collect();
         (!nics.is_empty()).then(|| Diagnosis { nics: nics.join("; "), remedy: self.remedy(orphans) })
     }
 
-    fn describe(&self, Orphan { id, modalias, driver, .. }: &Orphan) -> String {
+    fn describe(&self, NicWithoutInterface { id, modalias, driver, .. }: &NicWithoutInterface) -> String {
         let modules: Vec<String> = self.index.matching(modalias).iter().map(ToString::to_string).collect();
         match (driver, self.blacklisted(modalias)) {
             (Some(driver), _) => format!("{id}, for which {driver} made no interface"),
@@ -49,7 +49,7 @@ impl Drivers<'_> {
         self.index.matching(modalias).iter().find_map(why)
     }
 
-    fn remedy(&self, orphans: &[Orphan]) -> String {
+    fn remedy(&self, orphans: &[NicWithoutInterface]) -> String {
         let missing = self.devices.iter().flat_map(|device| self.left_out.matching(device));
         let missing: BTreeSet<String> = missing.map(|name| name.to_string()).collect();
         let mut remedies = Vec::new();
@@ -101,7 +101,7 @@ mod tests {
             failures: Vec::new(),
         };
         assert_eq!(drivers.diagnose(&[]), None);
-        let orphan = Orphan {
+        let orphan = NicWithoutInterface {
             id: "NIC".into(),
             device: String::new(),
             modalias: modalias.into(),

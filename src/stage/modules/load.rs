@@ -14,7 +14,7 @@ use nix::kmod::{ModuleInitFlags, finit_module};
 
 use super::explain::{Diagnosis, Drivers};
 use super::policy::Policy;
-use super::sysfs::{self, Orphan};
+use super::sysfs::{self, NicWithoutInterface};
 use crate::console::print_through_kernel;
 
 /// Where the kernel's modules are.
@@ -145,7 +145,7 @@ impl Modules {
         let is_on_pci = |alias: &str| alias.starts_with("pci:") || alias.starts_with("auxiliary:");
         for alias in self.seen.iter().filter(|alias| !is_on_pci(alias)) {
             if !left_out.matching(alias).is_empty() && self.index.matching(alias).is_empty() {
-                orphans.push(Orphan {
+                orphans.push(NicWithoutInterface {
                     id: "a card".into(),
                     device: String::new(),
                     modalias: alias.clone(),

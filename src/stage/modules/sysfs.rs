@@ -21,23 +21,23 @@ fn modaliases_below(sys: &Path) -> BTreeSet<String> {
 
 /// A NIC without an interface.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(crate) struct Orphan {
-    /// Its bus and ids: `pci 8086:100e`.
+pub(crate) struct NicWithoutInterface {
+    /// The NIC's bus and ids: `pci 8086:100e`.
     pub(crate) id: String,
-    /// Its name in the kernel: `0000:3b:00.0`.
+    /// The device's name in the kernel: `0000:3b:00.0`.
     pub(crate) device: String,
-    /// Its modalias, by which a driver is found.
+    /// The device's modalias, by which a driver is found.
     pub(crate) modalias: String,
     /// The driver that has taken it.
     pub(crate) driver: Option<String>,
 }
 
 /// Returns the NICs on PCI and virtio that have no interface.
-pub(crate) fn orphan_nics() -> Vec<Orphan> {
+pub(crate) fn orphan_nics() -> Vec<NicWithoutInterface> {
     orphans_below(Path::new("/sys"))
 }
 
-fn orphans_below(sys: &Path) -> Vec<Orphan> {
+fn orphans_below(sys: &Path) -> Vec<NicWithoutInterface> {
     let interfaces = entries(&sys.join("class/net")).into_iter();
     let interfaces: Vec<PathBuf> = interfaces.filter_map(|link| link.canonicalize().ok()).collect();
     let orphan = |device: &Path, id: String| {
@@ -49,7 +49,7 @@ fn orphans_below(sys: &Path) -> Vec<Orphan> {
         let has_interface = interfaces.iter().any(|interface| interface.starts_with(&real));
         let modalias = line_of(&device.join("modalias"))?;
         let device = real.file_name()?.to_str()?.to_owned();
-        (!is_transport && !has_interface).then_some(Orphan { id, device, modalias, driver })
+        (!is_transport && !has_interface).then_some(NicWithoutInterface { id, device, modalias, driver })
     };
     let mut orphans = Vec::new();
     for device in entries(&sys.join("bus/pci/devices")) {
@@ -136,7 +136,7 @@ mod tests {
 
     #[test]
     fn a_card_with_a_driver_and_no_interface_is_an_orphan() {
-        let orphan = Orphan {
+        let orphan = NicWithoutInterface {
             id: "pci 15b3:1003".into(),
             device: "02".into(),
             modalias: "pci:02".into(),

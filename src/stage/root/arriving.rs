@@ -11,7 +11,7 @@ use linux::memory;
 use model::event::Event;
 use model::root_memory;
 
-use super::room::{make, unpacked};
+use super::room::{make, report_unpacked};
 use crate::agent_view::{AgentView, ROOT, RootListing};
 use crate::agent_wait::until;
 use crate::boot::{Boot, FROM_DISK};
@@ -87,7 +87,7 @@ pub(super) fn wait(boot: &mut Boot, deadline: Duration) -> Result<String, PhaseE
     let bytes = blob.bytes;
     boot.root = Some(MountedRoot { blob, init });
     boot.emit(Event::RootMounted { device: SYSROOT.to_owned(), mode: kind.to_string() });
-    unpacked(boot, kind, listed.bytes, content(listed), bytes, began.unwrap_or_default())
+    report_unpacked(boot, kind, listed.bytes, content(listed), bytes, began.unwrap_or_default())
 }
 
 /// Ends the agent: one that is stuck could still write to a root that is thrown away.

@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use model::kernel_cmdline::root::Compression;
 
-use super::empty::Empty;
+use super::empty::EmptyFilesystem;
 use super::possible;
 use crate::boot::{Boot, FROM_DISK};
 use crate::modules::Loading;
@@ -55,8 +55,8 @@ fn wait(boot: &mut Boot) -> Vec<&'static str> {
 
 fn modules_of_root(boot: &Boot) -> Vec<&'static str> {
     let filesystem = match boot.root_kind() {
-        RootKind::Overlay => Empty::Xfs,
-        RootKind::Zram => Empty::Ext4,
+        RootKind::Overlay => EmptyFilesystem::Xfs,
+        RootKind::Zram => EmptyFilesystem::Ext4,
         RootKind::Tmpfs | RootKind::Disk => return Vec::new(),
     };
     // The kernel would load the compressor by itself, but with a new process for each module.

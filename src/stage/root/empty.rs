@@ -23,23 +23,23 @@ const RECORD: usize = 4 + BLOCK;
 
 /// An empty filesystem.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) enum Empty {
+pub(super) enum EmptyFilesystem {
     /// Two groups of 64 MiB, a log of 16 MiB, no limit on inodes.
     Xfs,
     /// One group of up to 32,768 blocks, an inode for each block, no journal.
     Ext4,
-    /// The same with blocks of 16 KiB.
+    /// Like [`Self::Ext4`], with blocks of 16 KiB.
     Ext4Of16K,
-    /// The same with blocks of 64 KiB.
+    /// Like [`Self::Ext4`], with blocks of 64 KiB.
     Ext4Of64K,
 }
 
-impl Empty {
+impl EmptyFilesystem {
     /// Returns the ext4 for a kernel whose pages have `page` bytes.
     pub(super) fn ext4(page: u64) -> Self {
         [Self::Ext4Of16K, Self::Ext4Of64K]
             .into_iter()
-            .find(|it| it.block_size() == page)
+            .find(|filesystem| filesystem.block_size() == page)
             .unwrap_or(Self::Ext4)
     }
 
@@ -52,7 +52,7 @@ impl Empty {
         }
     }
 
-    /// Returns its name, which is also that of its module.
+    /// Returns the filesystem's name, which is also that of its kernel module.
     pub(super) fn name(self) -> &'static str {
         match self {
             Self::Xfs => "xfs",
@@ -77,7 +77,7 @@ impl Empty {
         }
     }
 
-    /// Writes it to the device `node`, which must be empty.
+    /// Writes the filesystem to the device `node`, which must be empty.
     pub(super) fn write(self, node: &Path) -> io::Result<()> {
         let device = OpenOptions::new().write(true).open(node)?;
         self.for_each_block(|number, block| device.write_all_at(block, u64::from(number) * BLOCK as u64))
@@ -97,7 +97,7 @@ impl Empty {
         }
     }
 
-    /// Grows it to `bytes`, while it is mounted on `target`.
+    /// Grows the filesystem to `bytes`, while it is mounted on `target`.
     pub(super) fn grow(self, target: &Path, bytes: u64) -> io::Result<()> {
         let blocks = bytes / self.block_size();
         if bytes <= self.min_size() {
@@ -156,7 +156,7 @@ mod tests {
     use super::*;
 
     /// Reads block `wanted` of an empty filesystem.
-    fn block(empty: Empty, wanted: u32) -> Option<Vec<u8>> {
+    fn block(empty: EmptyFilesystem, wanted: u32) -> Option<Vec<u8>> {
         let mut found = None;
         let look = |number, block: &[u8]| {
             found = (number == wanted).then(|| block.to_vec()).or(found.take());
@@ -169,21 +169,21 @@ mod tests {
     #[test]
     fn the_superblocks_have_the_expected_sizes() {
         assert_eq!(size_of::<XfsGrowth>(), 16);
-        let xfs = block(Empty::Xfs, 0).unwrap();
+        let xfs = block(EmptyFilesystem::Xfs, 0).unwrap();
         assert_eq!(&xfs[..4], b"XFSB");
         let number = |at: usize| u32::from_be_bytes(xfs[at..at + 4].try_into().unwrap());
         assert_eq!(number(4), 4096, "bytes of a block");
-        assert_eq!(u64::from(number(12)) * 4096, Empty::Xfs.min_size());
-        let ext4 = block(Empty::Ext4, 0).unwrap();
+        assert_eq!(u64::from(number(12)) * 4096, EmptyFilesystem::Xfs.min_size());
+        let ext4 = block(EmptyFilesystem::Ext4, 0).unwrap();
         let number = |at: usize| u32::from_le_bytes(ext4[1024 + at..1024 + at + 4].try_into().unwrap());
         assert_eq!(ext4[1024 + 56..1024 + 58], [0x53, 0xef], "magic");
-        assert_eq!((u64::from(number(4)) * 4096, number(24)), (Empty::Ext4.min_size(), 2));
+        assert_eq!((u64::from(number(4)) * 4096, number(24)), (EmptyFilesystem::Ext4.min_size(), 2));
         assert_eq!(number(32), number(40), "an inode for each block of a group");
     }
 
     #[test]
     fn all_blocks_lie_within_the_smallest_device() {
-        for empty in [Empty::Xfs, Empty::Ext4] {
+        for empty in [EmptyFilesystem::Xfs, EmptyFilesystem::Ext4] {
             let mut count = 0;
             let check = |number, block: &[u8]| {
                 count += 1;
@@ -199,7 +199,7 @@ mod tests {
     #[test]
     fn e2fsck_accepts_the_ext4_of_each_page_size_after_it_has_grown() {
         for page in [4096, 16_384, 65_536] {
-            let empty = Empty::ext4(page);
+            let empty = EmptyFilesystem::ext4(page);
             let file = tempfile::NamedTempFile::new().unwrap();
             assert_eq!(1024 << block(empty, 0).unwrap()[1024 + 24], page);
             file.as_file().set_len(5 << 30).unwrap();
@@ -216,14 +216,15 @@ mod tests {
     fn make() {
         let dir = tempfile::tempdir().unwrap();
         let all = [
-            (Empty::Xfs, "xfs"),
-            (Empty::Ext4, "ext4"),
-            (Empty::Ext4Of16K, "ext4-16k"),
-            (Empty::Ext4Of64K, "ext4-64k"),
+            (EmptyFilesystem::Xfs, "xfs"),
+            (EmptyFilesystem::Ext4, "ext4"),
+            (EmptyFilesystem::Ext4Of16K, "ext4-16k"),
+            (EmptyFilesystem::Ext4Of64K, "ext4-64k"),
         ];
         for (empty, name) in all {
             let ext4 = format!("{EXT4} -b {}", empty.block_size());
-            let (program, options) = if empty == Empty::Xfs { ("mkfs.xfs", XFS) } else { ("mke2fs", &*ext4) };
+            let (program, options) =
+                if empty == EmptyFilesystem::Xfs { ("mkfs.xfs", XFS) } else { ("mke2fs", &*ext4) };
             let image = dir.path().join(name);
             File::create(&image).unwrap().set_len(empty.min_size()).unwrap();
             let mut command = Command::new(program);

@@ -14,7 +14,7 @@ use model::paths::CONTAINERS;
 use nix::mount::MsFlags;
 use nix::unistd::{Gid, Uid, chown};
 
-use super::empty::Empty;
+use super::empty::EmptyFilesystem;
 use super::{tmpfs, zram};
 use crate::boot::Boot;
 use crate::mount_point::mount_on;
@@ -34,9 +34,9 @@ pub(super) fn mount(boot: &mut Boot, memory: u64) -> anyhow::Result<String> {
         tmpfs::mount_at(UPPER, size)?;
         "tmpfs".to_owned()
     } else {
-        zram::mount(boot, Empty::Xfs, size, Path::new(UPPER))?;
+        zram::mount(boot, EmptyFilesystem::Xfs, size, Path::new(UPPER))?;
         let compression = boot.zram.as_ref().map_or_default(Zram::compression);
-        format!("zram ({compression}, {})", Empty::Xfs.name())
+        format!("zram ({compression}, {})", EmptyFilesystem::Xfs.name())
     };
     let data = Path::new(WRITTEN);
     let work = Path::new(UPPER).join("work");
@@ -58,10 +58,18 @@ pub(super) fn close_to_users(directory: &Path) -> std::io::Result<()> {
 
 /// Checks that the writable layer can be on compressed memory.
 fn check_zram(boot: &mut Boot, size: u64) -> anyhow::Result<()> {
-    ensure!(size >= Empty::Xfs.min_size(), "{} MiB are too small for {}", size >> 20, Empty::Xfs.name());
+    ensure!(
+        size >= EmptyFilesystem::Xfs.min_size(),
+        "{} MiB are too small for {}",
+        size >> 20,
+        EmptyFilesystem::Xfs.name()
+    );
     // The sectors of xfs cannot be as large as every page size.
-    ensure!(linux::memory::page_size() == Empty::Xfs.block_size(), "xfs on zram needs pages of 4 KiB");
-    zram::load_drivers(boot, Empty::Xfs)
+    ensure!(
+        linux::memory::page_size() == EmptyFilesystem::Xfs.block_size(),
+        "xfs on zram needs pages of 4 KiB"
+    );
+    zram::load_drivers(boot, EmptyFilesystem::Xfs)
 }
 
 /// Makes the directories of the writable layer. `data` becomes `/`, so it gets the owner and mode of [`LOWER`].

@@ -8,7 +8,7 @@ use anyhow::Context;
 use model::event::{Event, millis};
 use model::kernel_cmdline::root::RootSize;
 
-use super::empty::Empty;
+use super::empty::EmptyFilesystem;
 use super::{tmpfs, zram};
 use crate::boot::Boot;
 use crate::disk;
@@ -43,16 +43,16 @@ pub(super) fn make(boot: &mut Boot, kind: RootKind, available: u64, content: u64
         Some(size) => size.of(available),
         None => ZRAM_SIZE.of(available).max(content + content / SPARE),
     };
-    Ok(zram::mount(boot, Empty::ext4(linux::memory::page_size()), size, Path::new(SYSROOT))?)
+    Ok(zram::mount(boot, EmptyFilesystem::ext4(linux::memory::page_size()), size, Path::new(SYSROOT))?)
 }
 
-/// Reports the size of an unpacked root: `bytes` of files, `content` bytes with inodes.
-pub(super) fn unpacked(
+/// Emits the sizes of an unpacked root as an event, and returns a summary for the console.
+pub(super) fn report_unpacked(
     boot: &mut Boot,
     kind: RootKind,
-    bytes: u64,
-    content: u64,
-    blob: u64,
+    file_bytes: u64,
+    bytes_with_inodes: u64,
+    image_bytes: u64,
     began: Duration,
 ) -> Result<String, PhaseError> {
     let used = match &boot.zram {
@@ -62,22 +62,24 @@ pub(super) fn unpacked(
             zram.usage()?
         }
         None if kind == RootKind::Disk => 0,
-        None => content,
+        None => bytes_with_inodes,
     };
     let millis = millis(boot.now().saturating_sub(began));
     let compression = boot.zram.as_ref().map(Zram::compression);
     boot.emit(Event::RootUnpacked {
         mode: kind.to_string(),
         compression: compression.clone().unwrap_or_default(),
-        original: bytes,
+        original: file_bytes,
         used,
-        blob,
+        blob: image_bytes,
         millis,
     });
     Ok(match compression {
-        Some(name) => format!("{:.1} MiB, {:.1} MiB in memory ({name})", mebibytes(bytes), mebibytes(used)),
-        None if kind == RootKind::Disk => format!("{:.1} MiB on the disk", mebibytes(bytes)),
-        None => format!("{:.1} MiB in plain memory", mebibytes(bytes)),
+        Some(name) => {
+            format!("{:.1} MiB, {:.1} MiB in memory ({name})", mebibytes(file_bytes), mebibytes(used))
+        }
+        None if kind == RootKind::Disk => format!("{:.1} MiB on the disk", mebibytes(file_bytes)),
+        None => format!("{:.1} MiB in plain memory", mebibytes(file_bytes)),
     })
 }
 

@@ -5,13 +5,13 @@ use std::path::Path;
 use anyhow::Context;
 use nix::mount::MsFlags;
 
-use super::empty::Empty;
+use super::empty::EmptyFilesystem;
 use crate::boot::Boot;
 use crate::mount_point::mount_on;
 use crate::zram_device::Zram;
 
 /// Mounts an empty filesystem of `size` bytes on `target`, and stores its device in `boot`.
-pub(super) fn mount(boot: &mut Boot, kind: Empty, size: u64, target: &Path) -> anyhow::Result<()> {
+pub(super) fn mount(boot: &mut Boot, kind: EmptyFilesystem, size: u64, target: &Path) -> anyhow::Result<()> {
     load_drivers(boot, kind)?;
     boot.zram = None;
     // A whole number of blocks.
@@ -25,7 +25,7 @@ pub(super) fn mount(boot: &mut Boot, kind: Empty, size: u64, target: &Path) -> a
 }
 
 /// Loads the modules for the filesystem and for zram, unless they are loaded.
-pub(super) fn load_drivers(boot: &mut Boot, kind: Empty) -> anyhow::Result<()> {
+pub(super) fn load_drivers(boot: &mut Boot, kind: EmptyFilesystem) -> anyhow::Result<()> {
     let Some(modules) = &mut boot.modules else { return Ok(()) };
     modules.load(kind.name()).context("the kernel has no filesystem for compressed memory")?;
     modules.load("zram").context("no zram driver")

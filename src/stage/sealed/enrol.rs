@@ -26,8 +26,9 @@ type Updates = [Vec<u8>; 3];
 
 /// Enrols the keys and reboots; `line` has the machine's own arguments. Returns if there is nothing to do, or it cannot be done.
 pub(super) fn enrol(boot: &mut Boot, line: &str) -> Result<(), NotEnrolled> {
-    let updates =
-        ORDER.map(|it| fs::read(Path::new(ENROLMENT).join(format!("{}.auth", it.name))).unwrap_or_default());
+    let updates = ORDER.map(|variable| {
+        fs::read(Path::new(ENROLMENT).join(format!("{}.auth", variable.name))).unwrap_or_default()
+    });
     if updates.iter().any(Vec::is_empty) || efi::is_secure_boot_on() {
         return Ok(());
     }
@@ -118,8 +119,9 @@ mod tests {
         let update = |entries: &[Entry]| [&[0; 16][..], &[4, 0, 0, 0], &signatures::encode(entries)].concat();
         let updates = [update(db), update(&[certificate("kek")]), update(&[certificate("pk")])];
         let result = write(&variables, &updates, Some(&[[5; 32]]), &mut |_| ());
-        let is_written = |(it, update): &(Variable, &Vec<u8>)| {
-            variables.path(*it).is_file() && variables.read(*it).unwrap().as_ref() == Some(*update)
+        let is_written = |(variable, update): &(Variable, &Vec<u8>)| {
+            variables.path(*variable).is_file()
+                && variables.read(*variable).unwrap().as_ref() == Some(*update)
         };
         (result, ORDER.into_iter().zip(&updates).filter(is_written).count())
     }
