@@ -1,4 +1,4 @@
-//! Checks that machines can boot a foreign image, before an operator assigns it.
+//! Checks that machines can boot a third-party image, before an operator assigns it.
 
 use std::collections::BTreeSet;
 
@@ -20,7 +20,7 @@ const SECURE_BOOT: &str = "the fabric has Secure Boot, and foreign images are no
 pub struct Assignment<'a> {
     /// In a fabric with Secure Boot: the machines that get another loader than the signed image.
     unsigned: Option<BTreeSet<&'a str>>,
-    /// Its arguments and files, if the store has them.
+    /// The image's arguments and files, if the store has them.
     content: Option<(String, Manifest)>,
 }
 
@@ -37,7 +37,8 @@ impl<'a> Assignment<'a> {
             let signed = Loader::Tftp(BOOT_FILE.into());
             loaders.filter(|(_, loader)| **loader != signed).map(|(name, _)| name).collect()
         });
-        let content = release.and_then(|it| Manifest::of(store, &it).ok().map(|files| (it.cmdline, files)));
+        let content = release
+            .and_then(|release| Manifest::of(store, &release).ok().map(|files| (release.cmdline, files)));
         Self { unsigned, content }
     }
 

@@ -158,7 +158,7 @@ pub(crate) struct Machine {
     image: Option<String>,
     /// The groups that it belongs to, lowest precedence first.
     groups: Vec<String>,
-    /// The same number for all machines with this image and these groups.
+    /// A number that all machines with this image and these groups share.
     class: usize,
     /// The addresses of the interfaces that boot, each once.
     pub(crate) addresses: Vec<Ipv4Addr>,
@@ -408,7 +408,7 @@ impl Configuration {
         self.strangers == Some(true)
     }
 
-    /// Whether it has a `secret` file, a password hash, or a file that users may not read.
+    /// Whether the configuration has a `secret` file, a password hash, or a file that users may not read.
     ///
     /// `encrypted` files do not count, because only the machines that get them can read them.
     pub fn has_secrets(&self) -> bool {
@@ -435,8 +435,11 @@ impl Configuration {
 
     /// Returns the machines whose group or node sections name a loader for this class, each with that loader.
     pub fn own_loaders(&self, class: ClientClass) -> impl Iterator<Item = (&str, &Loader)> {
-        let of_machines = self.list.reservations.iter().filter(|it| !it.overrides.is_device);
-        of_machines.filter_map(move |it| it.name.as_deref().zip(it.overrides.loaders.get(class)))
+        let of_machines =
+            self.list.reservations.iter().filter(|reservation| !reservation.overrides.is_device);
+        of_machines.filter_map(move |reservation| {
+            reservation.name.as_deref().zip(reservation.overrides.loaders.get(class))
+        })
     }
 
     /// Returns the loader of this class for the machines that have none of their own.
@@ -449,12 +452,15 @@ impl Configuration {
         self.loader_files_of(&|_| true)
     }
 
-    /// Returns those of them that it names for all machines, or for a machine that `is_meant`.
+    /// Returns the non-default files that `loaders` names for all machines, or for a machine that `is_meant`.
     pub fn loader_files_of(&self, is_meant: &dyn Fn(Option<&str>) -> bool) -> BTreeSet<&str> {
         let usual = LoaderTable::default();
         let meant = self.list.reservations.iter().filter(|reservation| is_meant(reservation.name.as_deref()));
         let tables = meant.map(|reservation| &reservation.overrides.loaders).chain([&self.loaders]);
-        tables.flat_map(LoaderTable::files).filter(|file| usual.files().all(|it| it != *file)).collect()
+        tables
+            .flat_map(LoaderTable::files)
+            .filter(|file| usual.files().all(|usual_file| usual_file != *file))
+            .collect()
     }
 
     /// Returns all configured MAC addresses, each with the name of its node.
@@ -511,7 +517,10 @@ impl Configuration {
 
     /// Returns the machines and devices, each with the DHCP options that it or one of its groups sets.
     pub(crate) fn own_options(&self) -> impl Iterator<Item = (&str, &BTreeMap<u8, Vec<u8>>)> {
-        self.list.reservations.iter().filter_map(|it| Some((it.name.as_deref()?, &it.overrides.options)))
+        self.list
+            .reservations
+            .iter()
+            .filter_map(|reservation| Some((reservation.name.as_deref()?, &reservation.overrides.options)))
     }
 
     /// Returns the configured subnet that contains `address`.

@@ -1,4 +1,4 @@
-//! Core: which machines are known.
+//! Decides whether a machine is known to the fabric. Does no I/O.
 //!
 //! A machine is known if the configuration lists it, or if an operator has accepted its MAC address once.
 //! `strangers = "yes"` makes every machine known.

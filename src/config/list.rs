@@ -1,4 +1,4 @@
-//! Core: admission by the configuration's list.
+//! Admits machines to the fabric because the configuration lists them. Does no I/O.
 //!
 //! Only operators sign memberships, so `config set` signs them in advance: `NAME.listed` for each machine with a MAC
 //! address and a UUID. The keys are derived from a secret in the signed configuration, which only members can read. Any

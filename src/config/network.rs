@@ -9,7 +9,7 @@
 //! | [`repair`] | the steps that restore what is missing there |
 //! | [`attempts`] | when to stop restoring a setting that another program keeps undoing |
 //! | [`serving`] | whether a node can serve, on any computer |
-//! | [`fault`] | why it cannot, and the remedy |
+//! | [`fault`] | why a node cannot serve, and the remedy |
 
 pub mod attempts;
 pub mod fault;
@@ -38,12 +38,12 @@ pub const BOOT_VLAN: &str = "boot.";
 pub struct Base {
     /// The NIC that the firmware booted over.
     pub port: String,
-    /// That NIC's MAC address.
+    /// The MAC address of the boot NIC.
     pub mac: Mac,
-    /// The tag of the boot network on that NIC.
+    /// The VLAN ID of the boot network, if it is tagged.
     #[serde(default)]
     pub vlan: Option<u16>,
-    /// The machine's address in the fabric, or without IPv4 its number.
+    /// The machine's address in the fabric. Without IPv4, the number from which its IPv6 address is derived.
     pub address: Ipv4Net,
     /// The kinds of addresses that the machine has in the fabric.
     #[serde(default)]
@@ -64,7 +64,7 @@ impl Base {
         self.families.on_link(self.address)
     }
 
-    /// Whether `link` has them.
+    /// Whether `link` has the machine's fabric addresses.
     pub fn is_on(&self, link: &Link) -> bool {
         self.addresses().iter().all(|address| link.addresses.contains(address))
     }
@@ -77,7 +77,7 @@ impl Base {
         links
     }
 
-    /// Returns the interface of the boot network, if `top` has the boot NIC's traffic. Adds a VLAN that `links` lack.
+    /// Returns the interface of the boot network, if `top` carries the boot NIC's traffic. Adds a missing VLAN to `links`.
     fn boot_network(&self, links: &mut Links, top: String) -> String {
         let Some(id) = self.vlan else { return top };
         let mtu = links.get(&top).map(|link| link.mtu);
@@ -97,7 +97,7 @@ impl Base {
         stacked_with(links, own.map(|(name, _)| name.clone()).collect())
     }
 
-    /// Gives that stack the MTU of the lease, or without one that of Ethernet.
+    /// Sets the MTU of the interfaces in [`Self::stack`] to that of the lease, by default that of Ethernet.
     pub fn set_mtu(&self, links: &mut Links) {
         let stack = self.stack(links);
         for (_, link) in links.iter_mut().filter(|(name, _)| stack.contains(*name)) {
@@ -105,7 +105,7 @@ impl Base {
         }
     }
 
-    /// Returns its routes, the default one included.
+    /// Returns the routes of the boot network, the default one included.
     fn all_routes(&self) -> impl Iterator<Item = Route> {
         let default = self.gateway.map(|gateway| Route::default_via(gateway.into()));
         self.routes.iter().cloned().chain(default).filter(|_| self.families.has_ipv4())

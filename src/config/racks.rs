@@ -1,4 +1,4 @@
-//! The rack of a machine that has no `rack`: its subnet.
+//! Derives the rack of a machine from its subnet, if the configuration sets no `rack`.
 
 use std::net::Ipv4Addr;
 

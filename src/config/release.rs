@@ -43,7 +43,9 @@ pub fn find_release(heads: &Heads, image: &str, arch: Option<Arch>) -> anyhow::R
             let start = format!("version/{name}/");
             let end = format!("/{arch}");
             let is_built = version.is_none()
-                && heads.below(&start).any(|it| it.head.target.is_some() && it.head.name.ends_with(&end));
+                && heads
+                    .below(&start)
+                    .any(|known| known.head.target.is_some() && known.head.name.ends_with(&end));
             OtherArch { image: image.to_owned(), arch, is_built }.into()
         }
         _ if version.is_none() && is_live(&format!("version/{name}/")).is_some() => {

@@ -1,4 +1,4 @@
-//! The checks for an operator who is about to set a configuration.
+//! Checks a configuration before an operator signs it.
 //!
 //! | module | checks |
 //! |---|---|
@@ -108,16 +108,18 @@ impl Findings {
     /// The configuration does not say which architecture a machine has. So a fault on only one of them becomes a note.
     pub fn of_both(x86: Self, arm: Self) -> Self {
         let has = |all: &[Problem], one: &Problem| {
-            all.iter().any(|it| (&it.file, it.line, &it.field) == (&one.file, one.line, &one.field))
+            all.iter()
+                .any(|other| (&other.file, other.line, &other.field) == (&one.file, one.line, &one.field))
         };
         let (problems, on_x86): (Vec<_>, Vec<_>) =
-            x86.problems.into_iter().partition(|it| has(&arm.problems, it));
-        let on_arm = arm.problems.into_iter().filter(|it| !has(&problems, it));
-        let only =
-            |arch: Arch| move |it: Problem| Problem { why: format!("fails on {arch}: {}", it.why), ..it };
+            x86.problems.into_iter().partition(|problem| has(&arm.problems, problem));
+        let on_arm = arm.problems.into_iter().filter(|problem| !has(&problems, problem));
+        let only = |arch: Arch| {
+            move |problem: Problem| Problem { why: format!("fails on {arch}: {}", problem.why), ..problem }
+        };
         let mut notes: Vec<_> = on_x86.into_iter().map(only(Arch::X86_64)).collect();
         notes.extend(on_arm.map(only(Arch::Aarch64)));
-        notes.extend(arm.notes.into_iter().filter(|it| !has(&x86.notes, it)));
+        notes.extend(arm.notes.into_iter().filter(|note| !has(&x86.notes, note)));
         notes.extend(x86.notes);
         Self { problems, notes }
     }
@@ -134,7 +136,7 @@ impl Findings {
 /// Machines that get the same system, but for their `vars` and their network.
 #[derive(Debug, Clone)]
 struct Kind<'a> {
-    /// Their names. `None` stands for unlisted machines.
+    /// The machines' names. `None` stands for unlisted machines.
     machines: Vec<Option<&'a str>>,
 }
 

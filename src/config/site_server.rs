@@ -32,9 +32,9 @@ pub enum Server {
 /// A file for a server.
 #[derive(Debug)]
 pub struct Include {
-    /// Its lines.
+    /// The file's lines.
     pub lines: Vec<String>,
-    /// What it lacks.
+    /// What the file lacks.
     pub warnings: Vec<String>,
 }
 

@@ -1,4 +1,4 @@
-//! The words that other tools have for our fields and commands, each with what to write here.
+//! Maps other tools' names for fields and commands to bootfabric's, for hints in error messages.
 //!
 //! Error messages ask these tables before they look for a similar name: `ip` is two letters away from `ntp`.
 

@@ -1,4 +1,4 @@
-//! Core: decides whether a member vouches for a machine.
+//! Decides whether a member vouches for a booting machine that asks to join the fabric. Does no I/O.
 //!
 //! A bare machine has no secret, so the conditions only show that root on it has just booted from this fabric. That
 //! stops users, containers, hosts behind a router and mistakes. It does not stop root on the boot network.
@@ -20,7 +20,7 @@ use crate::{known, list};
 /// The first port that any user can bind.
 const FIRST_USER_PORT: u16 = 1024;
 
-/// The last thing that nodes have seen of a machine's firmware. Records have their order: add variants at the end.
+/// The latest boot step that nodes have seen of a machine's firmware. Records depend on the order: add variants last.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Sighting {
     /// A node has answered its PXE request, and the machine has taken this address.
@@ -108,7 +108,7 @@ impl Gate<'_> {
     }
 }
 
-/// Checks what operators have said about the machine `mac`, which the configuration has `listed_as` that name.
+/// Checks that the machine `mac` is not revoked, and is known if it must be. `listed_as` is its configured name.
 ///
 /// # Errors
 /// [`Refusal::Revoked`] or [`Refusal::Unknown`].

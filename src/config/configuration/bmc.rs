@@ -11,7 +11,7 @@ use serde::{Deserialize, Serialize};
 use toml::Spanned;
 
 use super::check::Checker;
-use super::devices::{Device, Placed};
+use super::devices::{Device, WithField};
 use super::file::{OneOrMany, field};
 use super::layer::{Entry, Layered, Shorthand};
 use super::words::{is_host_name, mac};
@@ -106,7 +106,7 @@ pub(super) struct Fields {
     /// Whether lower layers do not count.
     replaces: bool,
     address: Option<Address>,
-    mac: Option<Placed<ClientMatch>>,
+    mac: Option<WithField<ClientMatch>>,
     protocol: Option<Protocol>,
     port: Option<u16>,
     user: Option<String>,
@@ -156,7 +156,7 @@ impl Fields {
         let is_of_one_machine = place.starts_with("node.") && count.is_none();
         let read_mac = if is_of_one_machine { mac } else { refuse_shared_mac };
         let place = field(place, "bmc");
-        let mac = Placed::read(checker, &place, "mac", written.mac, read_mac);
+        let mac = WithField::read(checker, &place, "mac", written.mac, read_mac);
         let address = written.address.and_then(|written| {
             let at = written.span();
             let place = field(&place, "address");
@@ -297,7 +297,7 @@ impl Bmcs {
             "the BMC gets its `bmc.address` by DHCP, so that must be an IPv4 address: set it";
         let mac = fields.mac.clone();
         let Some(Address { at, place, .. }) = fields.address.clone() else {
-            let Placed { at, field, .. } = mac?;
+            let WithField { at, field, .. } = mac?;
             return checker.take(at, &field, Err(NO_ADDRESS.into()));
         };
         let bmc = checker.take(at.clone(), &place, self.resolve(name, position, fields))?;
@@ -305,12 +305,12 @@ impl Bmcs {
             let address = bmc.address.parse().map_err(|_| NO_ADDRESS.to_owned());
             let address = checker.take(client.at.clone(), &client.field, address)?;
             self.devices.push(Device {
-                name: Placed {
+                name: WithField {
                     value: format!("{name}-bmc"),
                     at: client.at.clone(),
                     field: client.field.clone(),
                 },
-                address: Placed { value: address, at, field: place },
+                address: WithField { value: address, at, field: place },
                 client,
                 dhcp: Overrides::default(),
             });

@@ -24,11 +24,11 @@ pub(super) type Name<'a> = Option<&'a str>;
 pub(super) enum Cause {
     KernelArgs,
     Image,
-    /// Its fixed address, its netmask or its routes.
+    /// The machine's fixed address, its netmask or its routes.
     Address,
     /// What cloud-init gets at the next boot.
     UserData,
-    /// Whether it is listed, its hardware, or its groups.
+    /// Whether the machine is listed, its hardware, or its groups.
     Listing,
     Settings,
     /// The settings that it has with one of the distributions.
@@ -68,7 +68,7 @@ impl Cause {
     }
 }
 
-/// Returns those of the `machines` that change from `old` to `new`.
+/// Returns the `machines` that change from `old` to `new`.
 ///
 /// The machines for which a template is not rendered within a `budget` of steps get [`Cause::Unrendered`].
 pub(super) fn find<'a>(
@@ -131,7 +131,7 @@ fn user_data<'a>(configuration: &'a Configuration, machine: Name<'_>) -> Option<
 /// The comparison of the merged settings of a machine, without its network and its `vars`.
 enum System {
     Changes(Cause),
-    /// It stays the same if these templates have the same output.
+    /// The system stays the same if these templates have the same output.
     DependsOn(BTreeSet<String>),
 }
 

@@ -122,7 +122,7 @@ impl<'a> Checker<'a> {
         // The parser goes on after a syntax error, so the value may be refused once more, with its field.
         let with_field = malformed.iter().filter(|problem| !problem.field.is_empty());
         let with_field: BTreeSet<Problem> =
-            with_field.map(|it| Problem { field: String::new(), ..it.clone() }).collect();
+            with_field.map(|problem| Problem { field: String::new(), ..problem.clone() }).collect();
         malformed.retain(|problem| !with_field.contains(problem));
         let source = take(&mut written.fingerprint).finish(&base);
         let (all, groups) = self.common(&mut written, &mut base);
@@ -399,8 +399,10 @@ impl<'a> Checker<'a> {
         let own = base.link.network;
         let networks: Vec<_> = written.iter().filter_map(|(name, _)| network(name.get_ref()).ok()).collect();
         // A section that contains the fabric's own subnet widens it.
-        let around = networks.iter().filter(|it| it.contains(own.address()) && it.prefix() <= own.prefix());
-        base.link.network = around.copied().max_by_key(|it| it.prefix()).unwrap_or(own);
+        let around = networks
+            .iter()
+            .filter(|network| network.contains(own.address()) && network.prefix() <= own.prefix());
+        base.link.network = around.copied().max_by_key(|network| network.prefix()).unwrap_or(own);
         for (name, subnet) in written {
             let place = field("subnet", name.get_ref());
             let Some(network) = self.take(name.span(), &place, network(name.get_ref())) else { continue };

@@ -31,7 +31,7 @@ pub struct Difference {
     pub hosts: bool,
     /// The listed machines that are affected.
     pub machines: Vec<String>,
-    /// Those of them that may stay as they are. They have a template that is too slow to render for each.
+    /// The affected machines that may turn out unchanged: one of their templates is too slow to render for each.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub unrendered: Vec<String>,
     /// The affected machines that need a reboot.
@@ -52,18 +52,18 @@ impl Difference {
 /// A field that changed.
 #[derive(Debug, Clone, PartialEq, Serialize)]
 pub struct FieldChange {
-    /// Its path in the configuration.
+    /// The field's path in the configuration.
     pub field: String,
-    /// Its value before; `None` if it is new.
+    /// The field's value before; `None` if it is new.
     pub old: Option<toml::Value>,
-    /// Its value after; `None` if it was removed.
+    /// The field's value after; `None` if it was removed.
     pub new: Option<toml::Value>,
 }
 
 /// A non-TOML file that changed.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize)]
 pub struct FileChange {
-    /// Its name in the configuration's directory.
+    /// The file's name in the configuration's directory.
     pub name: String,
     /// Whether the file exists before the change.
     pub old: bool,

@@ -65,7 +65,7 @@ pub fn of_inventory(old: &Configuration, new: &Configuration) -> Option<String> 
 }
 
 fn devices(configuration: &Configuration) -> impl Iterator<Item = &Reservation> {
-    configuration.list.reservations.iter().filter(|it| it.overrides.is_device)
+    configuration.list.reservations.iter().filter(|reservation| reservation.overrides.is_device)
 }
 
 /// Returns the secrets that are new or gone, or have another content, another kind or other readers.
@@ -128,7 +128,7 @@ impl Section<'_> {
         self.name.map_or_else(|| kind.clone(), |name| field(&kind, name))
     }
 
-    /// Whether it is that of one of the `groups`, or only of machines that are in them.
+    /// Whether the section is that of one of the `groups`, or only of machines that are in them.
     fn belongs_to(self, groups: &BTreeSet<String>, configuration: &Configuration) -> bool {
         let is_member =
             |name: &String| configuration.groups_of(Some(name)).iter().any(|own| groups.contains(own));

@@ -1,4 +1,4 @@
-//! The hosts of a boot network that are no machines: switches, PDUs, and the BMCs of machines.
+//! The hosts of a boot network that are not machines: switches, PDUs, and the BMCs of machines.
 //!
 //! Each gets a fixed address by DHCP, and a name in `/etc/hosts`. Nothing else knows of them.
 
@@ -30,13 +30,13 @@ pub(super) struct WrittenDevice {
 
 /// A checked value, and the field that has it.
 #[derive(Debug, Clone)]
-pub(super) struct Placed<T> {
+pub(super) struct WithField<T> {
     pub(super) value: T,
     pub(super) at: Range<usize>,
     pub(super) field: String,
 }
 
-impl<T> Placed<T> {
+impl<T> WithField<T> {
     /// Checks the field `name` of the section at `place`, if it is there.
     pub(super) fn read(
         checker: &mut Checker<'_>,
@@ -59,9 +59,9 @@ impl<T> Placed<T> {
 /// A device that has not been compared with the other hosts yet.
 #[derive(Debug)]
 pub(super) struct Device {
-    pub(super) name: Placed<String>,
-    pub(super) client: Placed<ClientMatch>,
-    pub(super) address: Placed<Ipv4Addr>,
+    pub(super) name: WithField<String>,
+    pub(super) client: WithField<ClientMatch>,
+    pub(super) address: WithField<Ipv4Addr>,
     pub(super) dhcp: Overrides,
 }
 
@@ -72,16 +72,16 @@ pub(super) fn read(checker: &mut Checker<'_>, written: Named<WrittenDevice>) -> 
 
 fn read_one(checker: &mut Checker<'_>, name: Spanned<String>, written: WrittenDevice) -> Option<Device> {
     let place = field("device", name.get_ref());
-    let name = Placed { at: name.span(), value: name.into_inner(), field: place.clone() };
+    let name = WithField { at: name.span(), value: name.into_inner(), field: place.clone() };
     if written.mac.is_some() == written.client_id.is_some() {
         name.refuse(checker, "set either `mac` or `client-id`; a static address belongs in [hosts]".into());
     }
     if written.address.is_none() {
         name.refuse(checker, "the device has no address: set `address`".into());
     }
-    let by_mac = Placed::read(checker, &place, "mac", written.mac, mac);
-    let by_id = Placed::read(checker, &place, "client-id", written.client_id, client_id);
-    let address = Placed::read(checker, &place, "address", written.address, options::address);
+    let by_mac = WithField::read(checker, &place, "mac", written.mac, mac);
+    let by_id = WithField::read(checker, &place, "client-id", written.client_id, client_id);
+    let address = WithField::read(checker, &place, "address", written.address, options::address);
     let layer = BootLayer { loaders: written.loaders, options: written.options, ..BootLayer::default() };
     let dhcp = checker.boot_layer(&place, layer).dhcp;
     Some(Device { name, client: by_mac.or(by_id)?, address: address?, dhcp })

@@ -1,6 +1,6 @@
-//! The one rule by which all commands find the machine that an operator has typed.
+//! Resolves the name or address that an operator has typed to a machine. All commands use this lookup.
 //!
-//! A machine goes by its name in any letter case, with or without its domain, and by its hardware and IP addresses.
+//! A machine matches by its name in any letter case, with or without its domain, and by its hardware and IP addresses.
 
 use std::collections::{BTreeSet, HashMap};
 use std::net::{Ipv4Addr, Ipv6Addr};
@@ -43,9 +43,10 @@ impl Directory {
         }
         configuration.by_hardware().for_each(|(nic, name)| self.add_alias(&nic, name));
         let domains =
-            configuration.subnets().filter_map(|it| configuration.domain(Some(it.network.address())));
+            configuration.subnets().filter_map(|subnet| configuration.domain(Some(subnet.network.address())));
         self.domains.extend(domains.map(|domain| format!(".{}", domain.to_ascii_lowercase())));
-        self.prefixes.extend(configuration.subnets().filter_map(|it| Some((it.network, it.ipv6?))));
+        self.prefixes
+            .extend(configuration.subnets().filter_map(|subnet| Some((subnet.network, subnet.ipv6?))));
     }
 
     /// Adds a machine that a node has seen. Addresses that an earlier entry has stay with that one.
@@ -87,7 +88,9 @@ impl Directory {
     fn number_in(&self, typed: &str) -> Option<Ipv4Addr> {
         let address: Ipv6Addr = typed.parse().ok()?;
         let mut prefixes = self.prefixes.iter();
-        prefixes.find_map(|(network, prefix)| prefix.number_of(address).filter(|it| network.contains(*it)))
+        prefixes.find_map(|(network, prefix)| {
+            prefix.number_of(address).filter(|number| network.contains(*number))
+        })
     }
 
     /// Returns the name of the machine that `typed` means; else `typed`.

@@ -68,7 +68,8 @@ impl System {
             if !Encrypted::is_marked(content) {
                 continue;
             }
-            if let Some(opened) = Encrypted::decode(content).and_then(|it| it.open_as_node(key)) {
+            if let Some(opened) = Encrypted::decode(content).and_then(|encrypted| encrypted.open_as_node(key))
+            {
                 *content = opened;
             } else {
                 *file = None;

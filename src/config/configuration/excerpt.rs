@@ -1,4 +1,4 @@
-//! Cuts TOML texts down to the statements that a question is about.
+//! Extracts the relevant statements from a TOML text, so that only those need parsing.
 //!
 //! Splitting a text takes a small part of the time that parsing it takes. So a comparison of two large configurations
 //! parses only what differs, and a search for a field only the lines that have its name.

@@ -27,11 +27,11 @@ const CONTENTS: [&str; 5] = ["text", "template", "source", "secret", "link"];
 /// One value of a machine.
 #[derive(Debug, Clone, PartialEq, Serialize)]
 pub struct Explained {
-    /// Its path in the layer, such as `users.ann.uid`.
+    /// The value's path in the layer, such as `users.ann.uid`.
     pub field: String,
     /// The value that takes effect.
     pub value: toml::Value,
-    /// Where it is defined; kernel arguments can come from several locations.
+    /// Where the value is defined; kernel arguments can come from several locations.
     pub places: Vec<Location>,
 }
 
@@ -134,7 +134,9 @@ impl Configuration {
         // The host part of an address from the pool is not known in advance.
         let Some(&fabric) = self.addresses_of(machine).first() else { return };
         let Ok(fabric) = Ipv4Net::new(fabric, self.prefix_of(fabric)) else { return };
-        for (name, interface) in self.network(Some(machine)).iter().filter(|(_, it)| is_complete(it)) {
+        for (name, interface) in
+            self.network(Some(machine)).iter().filter(|(_, interface)| is_complete(interface))
+        {
             let written = interface.address.iter().flat_map(|addresses| &addresses.0);
             let derived = written.filter_map(|address| match address {
                 InterfaceAddress::Fixed(network) => own(*network, fabric).ok().filter(|own| own != network),
@@ -143,7 +145,7 @@ impl Configuration {
             let derived: Vec<_> = derived.map(|address| toml::Value::String(address.to_string())).collect();
             let path = |last| field(&field("network", name), last);
             if let Some((index, source)) =
-                values.iter().enumerate().find(|(_, it)| it.field == path("address"))
+                values.iter().enumerate().find(|(_, value)| value.field == path("address"))
                 && !derived.is_empty()
             {
                 let field = path("derived-address");

@@ -37,7 +37,9 @@ pub(super) fn ipv4_name_server(text: &str) -> Result<Ipv4Addr, String> {
 /// Checks an entry of `dns6`.
 pub(super) fn ipv6_name_server(text: &str) -> Result<Ipv6Addr, String> {
     let address = text.trim().parse().ok();
-    let is_usable = |it: &Ipv6Addr| !it.is_unspecified() && !it.is_multicast() && !it.is_unicast_link_local();
+    let is_usable = |address: &Ipv6Addr| {
+        !address.is_unspecified() && !address.is_multicast() && !address.is_unicast_link_local()
+    };
     address.filter(is_usable).ok_or_else(|| {
         format!(
             "`{}` is not a server's IPv6 address, like fd77::53; IPv4 addresses belong in `dns`",
@@ -101,7 +103,8 @@ impl Configuration {
 
     /// Returns the address at which machines reach a `server`; `None` if that needs IPv4, and they have none.
     pub(crate) fn reachable(&self, server: Ipv4Addr) -> Option<IpAddr> {
-        Some(self.main_address(server)).filter(|it| self.has_ipv4 || it.is_ipv6() || it.is_loopback())
+        Some(self.main_address(server))
+            .filter(|address| self.has_ipv4 || address.is_ipv6() || address.is_loopback())
     }
 
     /// Returns the number of the host at `address`; `None` for an IPv6 address that no machine can have.

@@ -356,7 +356,7 @@ pub(super) struct Subnet {
 pub(crate) struct Node {
     pub(super) identity: Identity,
     pub(crate) layer: Layer,
-    /// Its system settings as they are written; `None` if it has only `vars`.
+    /// The node's system settings as they are written; `None` if it has only `vars`.
     pub(super) fields: Option<toml::Table>,
 }
 

@@ -73,7 +73,7 @@ impl Folder {
     /// As [`Self::read`]. With `secrets`, all files of the fields `secret` and `encrypted` come from there.
     ///
     /// # Errors
-    /// The same, and if such a file is also on the disk.
+    /// As for [`Self::read`], and if such a file is also on the disk.
     pub fn read_with(path: &Path, secrets: Option<SecretSource<'_>>) -> anyhow::Result<Self> {
         Self::read_from(path, secrets.map_or(Secrets::OnDisk, Secrets::From))
     }
@@ -81,7 +81,7 @@ impl Folder {
     /// As [`Self::read`]. A file of the fields `secret` and `encrypted` that is not on the disk comes from `secrets`.
     ///
     /// # Errors
-    /// The same.
+    /// As for [`Self::read`].
     pub fn read_or_fetch(path: &Path, secrets: SecretSource<'_>) -> anyhow::Result<Self> {
         Self::read_from(path, Secrets::OrFrom(secrets))
     }
@@ -89,7 +89,7 @@ impl Folder {
     /// As [`Self::read`], with a stand-in for each file of the fields `secret` and `encrypted`, on the disk or not.
     ///
     /// # Errors
-    /// The same.
+    /// As for [`Self::read`].
     pub fn read_with_stand_ins(path: &Path) -> anyhow::Result<Self> {
         Self::read_from(path, Secrets::StandIns)
     }
@@ -130,7 +130,7 @@ impl Folder {
     /// Reads the files at `path` for a proposal, which has none of the fields `secret` and `encrypted`.
     ///
     /// # Errors
-    /// The same as for [`Self::read`], and if such a file is on the disk.
+    /// As for [`Self::read`], and if such a file is on the disk.
     pub fn read_without_secrets(path: &Path) -> anyhow::Result<ConfigurationFiles> {
         let mut files = Self::read_with(path, Some(&|_| Ok(Vec::new())))?.files;
         for name in secret_names(&files) {

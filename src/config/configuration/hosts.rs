@@ -60,7 +60,8 @@ pub(super) fn check(
         for name in names {
             let mut other = None;
             for address in addresses.iter().copied().flat_map(with_number) {
-                other = other.or(taken.insert(key(name, address), address).filter(|it| *it != address));
+                other =
+                    other.or(taken.insert(key(name, address), address).filter(|earlier| *earlier != address));
             }
             let why = match other {
                 _ if words::domain(name).is_err() => {
@@ -70,7 +71,12 @@ pub(super) fn check(
                     )
                 }
                 Some(other) => format!("`{name}` is the name of {other}, too: choose another"),
-                None if configuration.list.machines.get(name).is_some_and(|it| it.addresses.is_empty()) => {
+                None if configuration
+                    .list
+                    .machines
+                    .get(name)
+                    .is_some_and(|machine| machine.addresses.is_empty()) =>
+                {
                     format!("`{name}` is a machine: set its `address` instead")
                 }
                 None => {
@@ -126,7 +132,10 @@ impl Configuration {
         let known = self.list.machines.iter().filter(|(name, _)| moved.is_none() || *name != own_name);
         let known = known.filter_map(|(name, machine)| Some((*machine.addresses.first()?, name.as_str())));
         let of_machine = |number: Ipv4Addr, name: &str| -> Hosts {
-            self.addresses_at(number).into_iter().map(|it| (it, self.host_names(name, number))).collect()
+            self.addresses_at(number)
+                .into_iter()
+                .map(|address| (address, self.host_names(name, number)))
+                .collect()
         };
         let mut hosts: Hosts = known.flat_map(|(number, name)| of_machine(number, name)).collect();
         // With both families, DHCP gives a device only its IPv4 address.
@@ -136,7 +145,7 @@ impl Configuration {
         hosts.extend(own_address.into_iter().flat_map(|number| of_machine(number, own_name)));
         let after_move = |address: IpAddr| match moved {
             Some((fixed, own)) if self.addresses_at(fixed).contains(&address) => {
-                self.addresses_at(own).into_iter().find(|it| it.is_ipv4() == address.is_ipv4())
+                self.addresses_at(own).into_iter().find(|candidate| candidate.is_ipv4() == address.is_ipv4())
             }
             _ => Some(address),
         };
@@ -193,7 +202,10 @@ impl Configuration {
             if layers != merged.0 {
                 merged = (layers, self.network(Some(name)));
             }
-            let fixed = machine.addresses.first().and_then(|it| Ipv4Net::new(*it, self.prefix_of(*it)).ok());
+            let fixed = machine
+                .addresses
+                .first()
+                .and_then(|address| Ipv4Net::new(*address, self.prefix_of(*address)).ok());
             let subnet = fixed.map_or(self.link.network.address(), |fixed| fixed.addr());
             for interface in merged.1.values().filter(|interface| is_complete(interface)) {
                 let Some(suffix) = &interface.name_suffix else { continue };
@@ -201,7 +213,7 @@ impl Configuration {
                     (InterfaceAddress::Fixed(written), Some(fixed)) => own(*written, fixed).ok(),
                     // The host part of an address from the pool is not known in advance.
                     (InterfaceAddress::Fixed(written), None) => {
-                        Some(*written).filter(|it| it.addr() != it.network())
+                        Some(*written).filter(|address| address.addr() != address.network())
                     }
                     (InterfaceAddress::Dhcp, _) => None,
                 };

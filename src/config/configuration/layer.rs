@@ -244,7 +244,7 @@ macro_rules! system_layer {
         layered!(SystemLayer: $($field)*);
 
         impl SystemLayer {
-            /// Whether it sets any field but these.
+            /// Whether the layer sets any field other than `fields`.
             fn has_more_than(&self, fields: &[&str]) -> bool {
                 fn is_set<T: Default + PartialEq>(value: &T) -> bool {
                     *value != T::default()
@@ -261,7 +261,7 @@ system_layer!(timezone locale may_differ ntp users groups files units mounts swa
 layered!(Agent: cpus job_upload_limit open_ports);
 
 impl SystemLayer {
-    /// Whether it sets anything but `vars` and `network`, in which many machines differ.
+    /// Whether the layer sets anything but `vars` and `network`, in which many machines differ.
     pub(crate) fn has_more_than_vars_and_network(&self) -> bool {
         self.has_more_than(&["vars", "network"])
     }
@@ -435,7 +435,7 @@ pub struct Unit {
 layered!(Unit: text state);
 
 impl Unit {
-    /// Whether it is disabled or masked.
+    /// Whether the unit is disabled or masked.
     pub fn is_off(&self) -> bool {
         matches!(self.state, Some(UnitState::Disabled | UnitState::Masked))
     }
@@ -496,7 +496,7 @@ pub struct Interface {
     /// The transport mode of IP over InfiniBand.
     pub(crate) mode: Option<InfinibandMode>,
     pub(crate) mtu: Option<Mtu>,
-    /// Its addresses, or `dhcp`.
+    /// The interface's addresses, or `dhcp`.
     pub address: Option<OneOrMany<InterfaceAddress>>,
     /// What follows the machine's name in the name of these addresses.
     pub(crate) name_suffix: Option<NameSuffix>,

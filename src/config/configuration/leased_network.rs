@@ -27,7 +27,10 @@ impl Configuration {
         let fixed = name.and_then(|name| self.addresses_of(name).first());
         let Some(&address) = fixed.or(self.link.ranges.first().map(|(first, _)| first)) else { return false };
         // A machine follows a site's lease while it runs, and also its first lease from a node.
-        if [self, next].iter().any(|it| it.authority_at(address) == Some(super::Authority::Site)) {
+        if [self, next]
+            .iter()
+            .any(|configuration| configuration.authority_at(address) == Some(super::Authority::Site))
+        {
             return false;
         }
         let both = self.leased_network(address, name).zip(next.leased_network(address, name));

@@ -38,7 +38,7 @@ struct Section {
     /// Where the kernel arguments are defined.
     args_at: Range<usize>,
     layer: Layer,
-    /// Its index among the sections that have system settings.
+    /// The section's index among those that have system settings.
     index: Option<usize>,
     groups: Option<Vec<String>>,
     /// The address of each of several nodes.

@@ -23,7 +23,7 @@ pub struct Problem {
     pub file: String,
     /// Line in the file, from 1.
     pub line: usize,
-    /// Its field, like `node.n1.address`; may be empty.
+    /// The field with the error, like `node.n1.address`; may be empty.
     pub field: String,
     /// What is wrong, and what to write instead.
     pub why: String,
@@ -65,7 +65,7 @@ impl fmt::Display for Problem {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let Self { file, line, field, why } = self;
         let field = if field.is_empty() { String::new() } else { format!("{field}: ") };
-        // The files may be a stranger's.
+        // The files may come from an untrusted source.
         Printable::line(&format!("{file}:{line}: {field}{why}")).fmt(f)
     }
 }

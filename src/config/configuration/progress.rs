@@ -1,4 +1,4 @@
-//! How a machine says that it retries a step of the configuration, or has undone a change.
+//! Marks a machine's problem reports: it is retrying a step of the configuration, or has undone a change.
 //!
 //! The parts that apply a configuration report problems as text, so the mark is a word. Only their own node reads it.
 

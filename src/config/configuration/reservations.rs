@@ -27,7 +27,7 @@ impl Reservations {
         self.all.iter()
     }
 
-    /// Returns those of the machine or device `name`.
+    /// Returns the reservations of the machine or device `name`.
     pub(super) fn named(&self, name: &str) -> impl Iterator<Item = &Reservation> + use<'_> {
         let by_name = self.by_name.get_or_init(|| {
             let mut by_name = HashMap::<String, Vec<usize>>::with_capacity(self.all.len());

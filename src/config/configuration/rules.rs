@@ -75,9 +75,9 @@ pub struct MachineRules<'a> {
     pub drain: &'a str,
     /// How long that may take, in seconds.
     pub drain_timeout: Option<u32>,
-    /// Returns it to service.
+    /// Returns the machine to service.
     pub resume: &'a str,
-    /// Checks its health.
+    /// Checks the machine's health.
     pub health: &'a str,
     /// How long it must stay healthy, in seconds.
     pub soak: u32,
@@ -88,7 +88,7 @@ pub struct MachineRules<'a> {
 pub struct SectionLimit<'a> {
     /// The name of the section.
     pub name: &'a str,
-    /// Its machines.
+    /// The section's machines.
     pub machines: Vec<String>,
     /// How many of them may be down at once.
     pub max_down: Amount,
@@ -153,7 +153,7 @@ impl Configuration {
         rules
     }
 
-    /// Returns those groups of a machine that have a field for rollouts.
+    /// Returns the groups of a machine that have a field for rollouts.
     pub fn groups_with_rules(&self, machine: &str) -> Vec<String> {
         let has_rules = |group: &&String| {
             self.groups.get(*group).is_some_and(|layer| layer.rollout_fields().next().is_some())

@@ -1,4 +1,4 @@
-//! Text as editors save it: with a byte order mark, in UTF-16, with Windows' line ends, with typographic quotes.
+//! Handles text as editors save it: byte order marks, UTF-16, CRLF line ends and typographic quotes.
 //!
 //! Configurations, recipes, lab files and lab scripts are all read through this module.
 

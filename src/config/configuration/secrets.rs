@@ -1,4 +1,4 @@
-//! Finds what every member can read in a configuration, and users must not.
+//! Finds the secrets in a configuration: data that every member can read, and that users must not.
 
 use std::collections::BTreeSet;
 

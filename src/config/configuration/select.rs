@@ -21,7 +21,7 @@ impl Configuration {
     /// As [`Self::select`], with the machines of a `directory`.
     ///
     /// # Errors
-    /// The same.
+    /// As for [`Self::select`].
     pub fn select_among(&self, list: &str, directory: &Directory) -> Result<Vec<String>, String> {
         let entries = names::typed(list)?;
         let mut selected = BTreeSet::new();
@@ -47,7 +47,7 @@ impl Configuration {
         Ok(names::sorted(selected.into_iter()).into_iter().map(str::to_owned).collect())
     }
 
-    /// Whether it lists a machine called `name`.
+    /// Whether the configuration lists a machine called `name`.
     pub fn lists(&self, name: &str) -> bool {
         self.list.machines.get(name).is_some()
     }

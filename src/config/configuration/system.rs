@@ -117,7 +117,7 @@ impl System {
 /// A package to install after boot.
 #[derive(Debug, Clone, PartialEq, Eq, Hash)]
 pub struct Package {
-    /// How it is installed.
+    /// How the package is installed.
     pub what: Install,
     /// Timeout in seconds.
     pub timeout: Option<u32>,
@@ -147,7 +147,7 @@ impl std::fmt::Debug for Install {
 /// A file, or a symbolic link.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct File {
-    /// What it contains.
+    /// What the file contains.
     pub content: Content,
     /// Permissions; `None` for the default.
     pub mode: Option<u32>,
@@ -230,7 +230,7 @@ impl Os {
         Self { id: id.to_owned(), version: version.to_owned(), like }
     }
 
-    /// Whether it is the distribution `id`, or derived from it.
+    /// Whether the system is the distribution `id`, or derived from it.
     pub fn is(&self, id: &str) -> bool {
         self.id == id || self.like.iter().any(|like| like == id)
     }
@@ -257,11 +257,11 @@ impl Os {
 pub struct SystemQuery<'a> {
     /// The machine's name in the configuration.
     pub machine: Option<&'a str>,
-    /// Its host name.
+    /// The machine's host name.
     pub name: &'a str,
-    /// Its current IPv4 address, or without IPv4 its number.
+    /// The machine's current IPv4 address. In a fabric without IPv4, the number from which its IPv6 address is derived.
     pub address: Option<Ipv4Addr>,
-    /// Its distribution.
+    /// The machine's distribution.
     pub os: &'a Os,
 }
 

@@ -90,7 +90,8 @@ fn addresses_in(text: &str) -> Vec<IpAddr> {
 
 /// Returns the servers, routers and static addresses in the system settings of one section.
 fn of_system(layer: &SystemLayer) -> Vec<IpAddr> {
-    let mut addresses: Vec<IpAddr> = layer.server_addresses().into_iter().map(|(_, it)| it).collect();
+    let mut addresses: Vec<IpAddr> =
+        layer.server_addresses().into_iter().map(|(_, address)| address).collect();
     for interface in layer.network.values() {
         let Entry::Is(interface) = interface else { continue };
         for address in interface.address.iter().flat_map(|all| &all.0) {

@@ -53,7 +53,9 @@ impl Configuration {
             if Some(member) == machine {
                 group.clients = self.networks();
             } else {
-                group.servers.extend(self.addresses_of(member).first().map(|it| self.main_address(*it)));
+                group
+                    .servers
+                    .extend(self.addresses_of(member).first().map(|number| self.main_address(*number)));
             }
         }
         Some(group)
@@ -61,8 +63,12 @@ impl Configuration {
 
     /// Returns the networks of all families in which machines have their addresses.
     pub(super) fn networks(&self) -> Vec<IpNet> {
-        let numbers = self.subnets().flat_map(|it| Ipv4Net::new(it.network.address(), it.network.prefix()));
-        numbers.flat_map(|it| self.families_at(it.addr()).on_link(it)).map(|it| it.trunc()).collect()
+        let numbers =
+            self.subnets().flat_map(|subnet| Ipv4Net::new(subnet.network.address(), subnet.network.prefix()));
+        numbers
+            .flat_map(|number| self.families_at(number.addr()).on_link(number))
+            .map(|network| network.trunc())
+            .collect()
     }
 
     /// Returns the machines of all groups that any `ntp` names.

@@ -1,4 +1,4 @@
-//! Core: finds the changes that a copy of the configuration would undo.
+//! Finds the changes that would be undone by setting an outdated copy of the configuration. Does no I/O.
 //!
 //! Files do not say which configuration they were copied from. So their *base* is taken to be the earlier configuration
 //! from which they differ least. They undo what has changed since then, unless they have that change too.
@@ -36,7 +36,7 @@ pub struct Undone {
     pub part: Part,
     /// The active value; `None` if the change was a removal. It means something only for a field.
     pub active: Option<toml::Value>,
-    /// The same in the copy.
+    /// The value in the copy; `None` if the copy lacks it. It means something only for a field.
     pub copy: Option<toml::Value>,
 }
 
@@ -183,6 +183,6 @@ mod tests {
         let history = [files("one\ntheirs\n", "new"), files("one\n", "old")];
         let found = undone(&history, None, &files("mine\none\n", "old"));
         let expected = [Part::Line { file: "t".into(), text: "theirs".into() }, Part::File("s".into())];
-        assert_eq!(found.into_iter().map(|it| it.part).collect::<Vec<_>>(), expected);
+        assert_eq!(found.into_iter().map(|undone| undone.part).collect::<Vec<_>>(), expected);
     }
 }

@@ -100,7 +100,8 @@ fn variable(
         }
         // As in `hardware=r640`.
         Some((Column::Mac, values))
-            if !name.to_lowercase().contains("mac") && values.iter().all(|it| it.parse::<Mac>().is_err()) =>
+            if !name.to_lowercase().contains("mac")
+                && values.iter().all(|value| value.parse::<Mac>().is_err()) =>
         {
             "only Ansible uses it"
         }
@@ -251,7 +252,7 @@ impl Inventory {
         files: &Files<'_>,
         draft: &mut Draft,
     ) -> Result<Vec<Listed>, Unreadable> {
-        for directory in ["host_vars", "group_vars"].into_iter().filter(|it| files.list(it).is_some()) {
+        for directory in ["host_vars", "group_vars"].into_iter().filter(|name| files.list(name).is_some()) {
             let why = "it is not read: import the output of `ansible-inventory -i FILE --list --yaml`, which has its variables";
             draft.remarks.note(1, &format!("directory {directory}"), "", why);
         }
@@ -289,12 +290,16 @@ fn convert(
 ) -> Listed {
     let mut filled: Vec<(&str, &Variable, &str)> = variables
         .iter()
-        .filter_map(|(key, it)| {
-            Some((key.as_str(), *it, it.values.first().filter(|value| !value.is_empty())?.as_str()))
+        .filter_map(|(key, variable)| {
+            Some((
+                key.as_str(),
+                *variable,
+                variable.values.first().filter(|value| !value.is_empty())?.as_str(),
+            ))
         })
         .collect();
     // Of several addresses, that in the fabric's subnet counts. `ipmi_ip` counts before `ipmi=true`.
-    filled.sort_by_key(|(_, it, value)| match it.column {
+    filled.sort_by_key(|(_, variable, value)| match variable.column {
         Column::Address => !is_inside(value, subnet),
         Column::Bmc => value.parse::<Ipv4Addr>().is_err(),
         _ => false,
@@ -325,7 +330,7 @@ fn convert(
     if let Some(address) = value(Column::Address) {
         address.clone_into(&mut listed.address);
     }
-    listed.macs = fields.get(&Column::Mac).map_or_default(|it| it.values.clone());
+    listed.macs = fields.get(&Column::Mac).map_or_default(|variable| variable.values.clone());
     listed.entries.extend(value(Column::Rack).map(|rack| draft.rack(line, rack)));
     listed.entries.extend(list::bmc(line, value, bmc_user, &mut draft.remarks));
     listed

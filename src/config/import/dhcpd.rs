@@ -62,7 +62,8 @@ fn replay_journal(statements: &mut Vec<Statement>) {
     let mut kept = Vec::new();
     for statement in std::mem::take(statements).into_iter().rev() {
         if let Some([name]) = statement.after(&["host"]) {
-            let has = |word: &str| statement.block.iter().flatten().any(|it| it.after(&[word]).is_some());
+            let has =
+                |word: &str| statement.block.iter().flatten().any(|inner| inner.after(&[word]).is_some());
             let is_deleted = has("deleted") || has("rubout");
             let is_replaced = replaced.contains(&name.text);
             if is_deleted || has("dynamic") {
@@ -120,7 +121,8 @@ fn take_subnet_fields(
 fn take_options(statements: &mut Vec<Statement>, fields: &mut BTreeMap<&str, Option<Entry>>) {
     for (option, field) in SUBNET_FIELDS {
         let mut all = statements.iter().enumerate().rev();
-        let last = all.find_map(|(at, it)| Some((at, it.line, it.after(&["option", option])?)));
+        let last =
+            all.find_map(|(at, statement)| Some((at, statement.line, statement.after(&["option", option])?)));
         let Some((at, line, words)) = last.filter(|_| !fields.contains_key(field)) else { continue };
         let values: Vec<String> = words.iter().map(|word| word.text.clone()).collect();
         let is_valid = |value: &String| {
@@ -158,7 +160,7 @@ struct Reader<'a> {
 impl Reader<'_> {
     fn scope(&mut self, statements: &[Statement], outer: &Scope) {
         let is_refused = statements.iter().rev().find_map(refuses).unwrap_or(outer.is_refused);
-        for statement in statements.iter().filter(|it| refuses(it).is_none()) {
+        for statement in statements.iter().filter(|statement| refuses(statement).is_none()) {
             let Some(block) = &statement.block else {
                 self.report(statement, &outer.owner);
                 continue;
@@ -197,7 +199,7 @@ impl Reader<'_> {
         }
         let mut host = Listed { line, name: name.to_owned(), groups: scope.groups, ..Listed::default() };
         let mut client_id = None;
-        for statement in statements.iter().filter(|it| refuses(it).is_none()) {
+        for statement in statements.iter().filter(|statement| refuses(statement).is_none()) {
             if let Some(words) = statement.after(&["hardware", "ethernet"]) {
                 host.macs = vec![words.iter().map(|word| word.text.as_str()).collect::<Vec<_>>().join(" ")];
             } else if let Some(addresses) = statement.after(&["fixed-address"]) {
@@ -239,8 +241,9 @@ impl Reader<'_> {
 
     /// Names a statement that is not carried over.
     fn report(&mut self, statement: &Statement, owner: &str) {
-        let word =
-            |at: usize| keyword(statement.words.get(at).filter(|it| !it.is_quoted).map_or("", |it| &it.text));
+        let word = |at: usize| {
+            keyword(statement.words.get(at).filter(|word| !word.is_quoted).map_or("", |word| &word.text))
+        };
         let first = word(0);
         let second = word(1);
         let why = match (first.as_str(), second.as_str()) {
@@ -267,7 +270,7 @@ impl Reader<'_> {
 }
 
 fn has_hosts(statements: &[Statement]) -> bool {
-    statements
-        .iter()
-        .any(|it| it.block.as_ref().is_some_and(|block| it.after(&["host"]).is_some() || has_hosts(block)))
+    statements.iter().any(|statement| {
+        statement.block.as_ref().is_some_and(|block| statement.after(&["host"]).is_some() || has_hosts(block))
+    })
 }

@@ -77,7 +77,7 @@ fn mostly(text: &str, fits: impl Fn(&str) -> bool) -> bool {
 pub(super) fn is_hostsfile(text: &str, has_header: bool) -> bool {
     let has = |line: &str, is: fn(&str) -> bool| line.split(',').map(str::trim).any(is);
     let is_own = |field: &str| {
-        ["set:", "tag:", "id:"].iter().any(|it| field.starts_with(it))
+        ["set:", "tag:", "id:"].iter().any(|prefix| field.starts_with(prefix))
             || field == "ignore"
             || field == "infinite"
     };
@@ -188,7 +188,7 @@ impl Reader<'_, '_> {
     /// Reads the fields of one `dhcp-host`.
     fn host(&mut self, line: usize, content: &str) {
         let fields: Vec<Field<'_>> =
-            content.split(',').map(str::trim).filter(|it| !it.is_empty()).map(Field::of).collect();
+            content.split(',').map(str::trim).filter(|field| !field.is_empty()).map(Field::of).collect();
         let mut host = Listed { line, ..Listed::default() };
         let mut client_id = None;
         let mut fault = None;

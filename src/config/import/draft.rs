@@ -14,7 +14,7 @@ use model::encoding::is_damaged;
 use serde::Serialize;
 
 use super::files::Lines;
-use super::mended::Mended;
+use super::mended::ValidNames;
 use super::site;
 use super::subnets::Subnets;
 use super::values::{NOT_UTF8, read_address, read_mac, read_name};
@@ -56,7 +56,7 @@ impl Entry {
         self.value.trim_matches('"').parse().ok()
     }
 
-    /// Returns it as a comment, for the operator to complete.
+    /// Returns the entry as a comment, for the operator to complete.
     pub(super) fn commented(self) -> Self {
         Self { is_comment: true, ..self }
     }
@@ -88,7 +88,7 @@ pub(super) fn one_or_many(texts: &[String]) -> String {
 pub(super) struct Listed {
     pub(super) line: usize,
     pub(super) name: String,
-    /// Its NICs, which share the address.
+    /// The MAC addresses of the machine's NICs, which share the address.
     pub(super) macs: Vec<String>,
     pub(super) address: String,
     pub(super) groups: Vec<String>,
@@ -96,7 +96,7 @@ pub(super) struct Listed {
 }
 
 impl Listed {
-    /// Whether it has an entry with this key.
+    /// Whether the machine has an entry with this key.
     pub(super) fn has(&self, key: &str) -> bool {
         self.entries.iter().any(|entry| entry.key == key)
     }
@@ -131,7 +131,7 @@ pub struct Remark {
     /// The included file that has it, if it is not in the first file.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub file: Option<String>,
-    /// Its first line in the file.
+    /// The first line in the file that the remark is about.
     pub line: usize,
     field: String,
     /// The machines and groups that have it.
@@ -175,7 +175,7 @@ impl Remarks {
         owners.extend(Some(owner.to_owned()).filter(|owner| !owner.is_empty()));
     }
 
-    /// Returns them in the order of the file, the errors last.
+    /// Returns the remarks in the order of the file, the errors last.
     fn in_order(self, lines: &Lines) -> Vec<Remark> {
         let remarks = self.0.into_iter().map(|((is_error, field, why), (line, owners))| {
             let of = sorted(owners.iter().map(String::as_str)).into_iter().map(str::to_owned).collect();
@@ -219,8 +219,8 @@ pub struct Draft {
     pub(super) notes: Vec<String>,
     pub(super) lines: Lines,
     groups: BTreeMap<String, Vec<Entry>>,
-    group_names: Mended,
-    rack_names: Mended,
+    group_names: ValidNames,
+    rack_names: ValidNames,
     machines: Vec<Machine>,
 }
 
@@ -323,14 +323,16 @@ impl Draft {
             removed.extend(indexes);
         }
         let all = std::mem::take(&mut self.machines).into_iter().enumerate();
-        self.machines = all.filter(|(index, _)| !removed.contains(index)).map(|(_, it)| it).collect();
+        self.machines =
+            all.filter(|(index, _)| !removed.contains(index)).map(|(_, machine)| machine).collect();
     }
 
     /// Turns a BMC address that several machines have into comments: a command could reach the wrong machine.
     fn remove_shared_bmcs(&mut self) {
         let bmc = |machine: &Machine| {
-            let value =
-                |key: &str| machine.entries.iter().find(|it| it.key == key).map(|it| it.value.to_lowercase());
+            let value = |key: &str| {
+                machine.entries.iter().find(|entry| entry.key == key).map(|entry| entry.value.to_lowercase())
+            };
             value("bmc.address").map(|address| (address, value("bmc.port")))
         };
         let mut counts = HashMap::<_, usize>::new();
@@ -342,8 +344,8 @@ impl Draft {
             machine
                 .entries
                 .iter_mut()
-                .filter(|it| it.key == "bmc.address")
-                .for_each(|it| it.is_comment = true);
+                .filter(|entry| entry.key == "bmc.address")
+                .for_each(|entry| entry.is_comment = true);
         }
     }
 
@@ -417,7 +419,7 @@ impl Draft {
         }
         sections.extend(self.unidentified());
         let by_name: BTreeMap<&str, &Machine> =
-            self.machines.iter().map(|it| (it.name.as_str(), it)).collect();
+            self.machines.iter().map(|machine| (machine.name.as_str(), machine)).collect();
         for machine in sorted(by_name.keys().copied()).into_iter().filter_map(|name| by_name.get(name)) {
             let Machine { line, name, macs, address, prefix, entries } = *machine;
             let known = address.and_then(|address| subnets.of(address));
@@ -513,7 +515,7 @@ impl Draft {
                 Some(index) => entries.get_mut(index),
                 // The arguments of its groups are too long together.
                 None if problem.field.ends_with("kernel-args") => {
-                    entries.iter_mut().find(|it| it.key == "group")
+                    entries.iter_mut().find(|entry| entry.key == "group")
                 }
                 None => None,
             }?;
@@ -531,7 +533,8 @@ impl Draft {
         let is_of_image = problem.why.contains("; image ");
         let is_meant = |entry: &Entry| entry.key == key && !entry.is_comment;
         let named = problem.why.split([' ', ')']).filter_map(|word| owners.get(word).copied());
-        let has_key = |at: &usize| sections.get(*at).is_some_and(|it| it.entries.iter().any(is_meant));
+        let has_key =
+            |at: &usize| sections.get(*at).is_some_and(|section| section.entries.iter().any(is_meant));
         let mut meant: Vec<usize> = named.filter(|at| is_interface && has_key(at)).collect();
         // A round finds only some problems of these kinds, so if there are many, all machines lose the field.
         if round >= MAX_ROUNDS / 2 && (is_interface || is_of_image) {

@@ -19,7 +19,7 @@ const OTHER_FORMATS: &str = "The import reads CSV lists, dhcpd.conf, kea-dhcp4.c
 pub struct Input<'a> {
     /// Where the file is.
     pub path: &'a Path,
-    /// Its content.
+    /// The file's content.
     pub text: &'a str,
     /// Where included files come from.
     pub disk: &'a dyn Disk,
@@ -110,7 +110,7 @@ fn unsupported(text: &str, known: Option<Format>, extension: Option<&str>) -> Op
             Some("JSON of an unknown layout")
         }
         None if !matches!(extension, Some("conf" | "yaml" | "yml")) => None,
-        None if yaml::parse(text).is_ok_and(|it| matches!(it.value, Value::Map(_))) => {
+        None if yaml::parse(text).is_ok_and(|document| matches!(document.value, Value::Map(_))) => {
             Some("YAML of an unknown layout: there is no `nodes:` and no `hosts:`")
         }
         None => Some("in an unknown format"),
@@ -142,7 +142,7 @@ pub fn read(input: &Input<'_>) -> anyhow::Result<Draft> {
         !text.lines().any(|line| line.starts_with("c_name[")),
         "{file} is a shell script of OpenHPC: import the /etc/warewulf/nodes.conf that was made from it"
     );
-    let extension = path.extension().map(|it| it.to_string_lossy().to_lowercase());
+    let extension = path.extension().map(|extension| extension.to_string_lossy().to_lowercase());
     let known = match extension.as_deref() {
         Some("csv" | "tsv") => Some(Format::List),
         _ => Format::of(text, columns),

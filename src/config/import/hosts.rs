@@ -182,9 +182,9 @@ fn add_bmcs(machines: &mut Vec<Listed>, user: Option<&str>, remarks: &mut Remark
     let owners = machines
         .iter()
         .enumerate()
-        .filter(|(_, it)| machine_of_bmc(&it.name).is_none() && !it.has("bmc.address"));
+        .filter(|(_, host)| machine_of_bmc(&host.name).is_none() && !host.has("bmc.address"));
     let mut owners: HashMap<String, usize> =
-        owners.map(|(at, it)| (short(&it.name).to_owned(), at)).collect();
+        owners.map(|(at, host)| (short(&host.name).to_owned(), at)).collect();
     let mut entries = HashMap::new();
     let mut bmcs = HashSet::new();
     for (at, host) in machines.iter().enumerate() {

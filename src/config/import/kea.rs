@@ -187,7 +187,8 @@ impl Reader<'_> {
         if groups.iter().any(|class| class == DROP) {
             return self.remarks.note(line, "reservation", name, REFUSED);
         }
-        let address = get(reservation, "ip-address").filter(|it| !is_empty(it)).map_or("", text).to_owned();
+        let address =
+            get(reservation, "ip-address").filter(|value| !is_empty(value)).map_or("", text).to_owned();
         let mut host = Listed { line, name: name.to_owned(), groups, address, ..Listed::default() };
         for (key, node) in entries(reservation) {
             match (key.as_str(), identifier(text(node))) {

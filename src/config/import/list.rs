@@ -42,7 +42,7 @@ impl Row {
         self.cells.get(index).map_or("", String::as_str)
     }
 
-    /// Whether it begins with `#`, and not in a column that numbers the rows.
+    /// Whether the row begins with `#`, and not in a column that numbers the rows.
     fn is_comment(&self, header: &Self) -> bool {
         let may_be = Column::titled(header.cell(0)).is_some() || header.cells.iter().all(String::is_empty);
         may_be && self.cell(0).starts_with('#') && !FAILURES.contains(&self.cell(0))
@@ -52,11 +52,13 @@ impl Row {
         self.cells.iter().any(|cell| cell.parse::<Mac>().is_ok() || address(cell).is_some())
     }
 
-    /// Whether it has a title for `column`.
+    /// Whether the row has a title for `column`.
     fn has_title(&self, column: Column, choices: &[Choice]) -> bool {
-        let chosen = || choices.iter().filter(|it| it.column == column && !it.is_number());
+        let chosen = || choices.iter().filter(|choice| choice.column == column && !choice.is_number());
         let mut cells = self.cells.iter().enumerate();
-        cells.any(|(at, cell)| Column::titled(cell) == Some(column) || chosen().any(|it| it.names(at, cell)))
+        cells.any(|(at, cell)| {
+            Column::titled(cell) == Some(column) || chosen().any(|choice| choice.names(at, cell))
+        })
     }
 }
 
@@ -72,9 +74,9 @@ fn table(text: &str, choices: &[Choice]) -> Option<(Vec<Row>, usize)> {
             Some((rows(text, *separator, usize::MAX), at))
         })
     };
-    let is_numbered = choices.iter().any(|it| it.column == Column::Name && it.is_number());
+    let is_numbered = choices.iter().any(|choice| choice.column == Column::Name && choice.is_number());
     let has_name = |row: &Row| is_numbered || row.has_title(Column::Name, choices);
-    find(&|row, _| has_name(row) && ADDRESSES.iter().any(|it| row.has_title(*it, choices)))
+    find(&|row, _| has_name(row) && ADDRESSES.iter().any(|column| row.has_title(*column, choices)))
         .or_else(|| {
             find(&|row, next| has_name(row) && !row.has_address() && next.is_some_and(Row::has_address))
         })
@@ -239,7 +241,9 @@ fn add(draft: &mut Draft, row: &Row, columns: &Columns, bmc_user: Option<&str>) 
     }
     // These fields take almost any text, so the check would not notice a cell that has slipped.
     for column in [Column::Group, Column::Rack, Column::Image, Column::KernelArgs, Column::BmcUser] {
-        if columns.cells(row, column).any(|it| FAILURES.contains(&it) || is_mac(it) || address(it).is_some())
+        if columns
+            .cells(row, column)
+            .any(|cell| FAILURES.contains(&cell) || is_mac(cell) || address(cell).is_some())
         {
             let why =
                 "its cell has an address, or the error of a formula: correct it. The machine is left out";

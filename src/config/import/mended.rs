@@ -8,12 +8,12 @@ use crate::configuration::words::ANSIBLE_GROUPS;
 
 /// The valid name for each given one.
 #[derive(Debug, Default)]
-pub(super) struct Mended {
+pub(super) struct ValidNames {
     names: BTreeMap<String, String>,
     taken: BTreeSet<String>,
 }
 
-impl Mended {
+impl ValidNames {
     pub(super) fn group(&mut self, given: &str) -> String {
         let mut name = plain(given, "_", 64);
         if matches!(name.as_str(), "all" | "") || ANSIBLE_GROUPS.contains(&name.as_str()) {

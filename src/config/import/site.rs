@@ -1,4 +1,4 @@
-//! Says in an import from a DHCP server's file that this server goes on giving the addresses.
+//! Adds settings to an import from a DHCP server's file, so that this server keeps assigning the addresses.
 
 use fabric::trust::ConfigurationFiles;
 use ipnet::Ipv4Net;

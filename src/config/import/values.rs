@@ -127,8 +127,8 @@ pub(super) fn bmc_address(
     }
     let host = address.trim_start_matches("https://").trim_start_matches("http://");
     let host = host.split('/').next().unwrap_or(host);
-    let is_mistyped =
-        host.split('.').count() == 4 && host.split('.').filter(|it| it.parse::<u8>().is_ok()).count() == 3;
+    let is_mistyped = host.split('.').count() == 4
+        && host.split('.').filter(|octet| octet.parse::<u8>().is_ok()).count() == 3;
     let is_other =
         is_mistyped || host.parse::<Mac>().is_ok() || NO_HOSTS.contains(&host.to_lowercase().as_str());
     // The check explains what to do with a port.

@@ -66,7 +66,7 @@ impl Bench {
 
     fn by_hand(&mut self, name: &str, node: Option<NodeId>) {
         let name = Head::member(name);
-        self.sign(&Head { generation: self.heads.next_generation(&name), name, target: node.map(|it| it.0) });
+        self.sign(&Head { generation: self.heads.next_generation(&name), name, target: node.map(|id| id.0) });
     }
 
     fn claimant(&self, last: u8, uuid: Option<MachineId>) -> Claimant {

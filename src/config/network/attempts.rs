@@ -1,4 +1,4 @@
-//! Decides when to stop restoring a setting that does not stay. Does no I/O.
+//! Limits how often a node restores a network setting that keeps being undone. Does no I/O.
 
 use std::collections::{BTreeSet, HashMap};
 use std::time::Duration;
@@ -6,11 +6,11 @@ use std::time::Duration;
 use super::links::{Kind, Links, Step};
 use super::observed::Observed;
 
-/// How often a step is repeated in a row.
+/// Most consecutive attempts at one step.
 const MAX_IN_A_ROW: u32 = 5;
-/// A setting that has lasted this long ends the row.
+/// A setting that has lasted this long resets the count of attempts.
 const LASTING: Duration = Duration::from_secs(60);
-/// The pause after a row. Nobody could tell a machine without its address to try again.
+/// The pause after the last allowed attempt. It must end: nobody could tell a machine without its address to retry.
 const PAUSE: Duration = Duration::from_secs(600);
 
 /// The recent repairs of a machine's network. Times are durations since any fixed moment.
@@ -18,18 +18,18 @@ const PAUSE: Duration = Duration::from_secs(600);
 pub struct Attempts {
     lasting: Duration,
     pause: Duration,
-    rows: Vec<Row>,
-    /// The last index of each NIC.
+    streaks: Vec<Streak>,
+    /// The last interface index of each NIC.
     indexes: HashMap<String, u32>,
 }
 
-/// The repetitions of one step.
+/// The consecutive attempts at one step.
 #[derive(Debug, Clone)]
-struct Row {
+struct Streak {
     step: Step,
     count: u32,
     last: Duration,
-    /// Why the last one failed.
+    /// Why the last attempt failed.
     error: Option<String>,
 }
 
@@ -40,12 +40,12 @@ impl Default for Attempts {
 }
 
 impl Attempts {
-    /// Returns no attempts. A setting that is `lasting` so long ends a row, and a `pause` follows a full one.
+    /// Creates an empty history. A setting that stays for `lasting` resets its count, and `pause` follows the last attempt.
     pub fn with_times(lasting: Duration, pause: Duration) -> Self {
-        Self { lasting, pause, rows: Vec::new(), indexes: HashMap::new() }
+        Self { lasting, pause, streaks: Vec::new(), indexes: HashMap::new() }
     }
 
-    /// Returns the NICs of `links` that are new since the last call. A new NIC is a new start for all steps.
+    /// Returns the NICs of `links` that are new since the last call. A new NIC resets the counts of all steps.
     pub fn returned(&mut self, links: &Links, observed: &Observed) -> BTreeSet<String> {
         let mut returned = BTreeSet::new();
         for (name, seen) in observed.locate(links) {
@@ -63,33 +63,34 @@ impl Attempts {
 
     /// Allows all steps again.
     pub fn forget(&mut self) {
-        self.rows.clear();
+        self.streaks.clear();
     }
 
-    /// Carries out `step` with `run`, unless it was repeated too often.
+    /// Carries out `step` with `run`, unless the step has used up its attempts.
     ///
     /// # Errors
-    /// Why its setting is still missing.
+    /// Why the step's setting is still missing.
     pub fn attempt(
         &mut self,
         step: &Step,
         now: Duration,
         run: impl FnOnce() -> Result<(), String>,
     ) -> Result<(), String> {
-        self.rows
-            .retain(|row| now < row.last + if row.count < MAX_IN_A_ROW { self.lasting } else { self.pause });
-        let known = self.rows.iter().position(|row| row.step == *step);
-        let mut row = match known {
-            Some(index) => self.rows.swap_remove(index),
-            None => Row { step: step.clone(), count: 0, last: now, error: None },
+        self.streaks.retain(|streak| {
+            now < streak.last + if streak.count < MAX_IN_A_ROW { self.lasting } else { self.pause }
+        });
+        let known = self.streaks.iter().position(|streak| streak.step == *step);
+        let mut streak = match known {
+            Some(index) => self.streaks.swap_remove(index),
+            None => Streak { step: step.clone(), count: 0, last: now, error: None },
         };
-        let is_allowed = row.count < MAX_IN_A_ROW;
+        let is_allowed = streak.count < MAX_IN_A_ROW;
         if is_allowed {
-            row.count += 1;
-            row.last = now;
-            row.error = run().err();
+            streak.count += 1;
+            streak.last = now;
+            streak.error = run().err();
         }
-        let result = match &row.error {
+        let result = match &streak.error {
             Some(error) => Err(format!("cannot restore {}: {error}", setting(step))),
             None if is_allowed => Ok(()),
             None => Err(format!(
@@ -97,7 +98,7 @@ impl Attempts {
                 setting(step)
             )),
         };
-        self.rows.push(row);
+        self.streaks.push(streak);
         result
     }
 }

@@ -1,4 +1,4 @@
-//! What keeps a node from serving on its own computer, with the cause and the remedy in words.
+//! The network faults that keep a node from serving on its host, each with its cause and remedy as text.
 
 use std::net::IpAddr;
 
@@ -43,7 +43,7 @@ pub enum Problem {
     Overlap {
         /// The name of that interface.
         other: String,
-        /// Its network.
+        /// The network of the other interface.
         network: IpNet,
     },
     /// No route leads to a machine.
@@ -60,7 +60,7 @@ pub enum Problem {
     },
     /// Another interface is in the same subnet, and its route comes first.
     SameSubnet {
-        /// Its name.
+        /// The name of the other interface.
         other: String,
     },
     /// The computer's own firewall drops packets.
@@ -91,7 +91,7 @@ pub struct Blocked {
     pub tcp: Vec<u16>,
     /// The closed UDP ports.
     pub udp: Vec<u16>,
-    /// Whether it drops the node's replies.
+    /// Whether the firewall drops the node's replies.
     pub replies: bool,
     /// What sets its rules.
     pub manager: Manager,

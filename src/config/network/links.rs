@@ -24,13 +24,13 @@ pub type Links = BTreeMap<String, Link>;
 /// An interface.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Link {
-    /// Its type.
+    /// The interface's type.
     pub kind: Kind,
     /// The bond or bridge that it is a port of.
     pub master: Option<String>,
-    /// Its MTU in bytes.
+    /// The interface's MTU in bytes.
     pub mtu: u32,
-    /// Its static addresses.
+    /// The interface's static addresses.
     pub addresses: BTreeSet<IpNet>,
     /// The routes over it.
     pub routes: BTreeSet<Route>,
@@ -49,7 +49,7 @@ pub struct Link {
     /// The permanent MAC address of a NIC, by which it is recognised under another name.
     #[serde(default, rename = "card")]
     pub nic: Option<String>,
-    /// Its entry in the configuration.
+    /// The interface's entry in the configuration.
     #[serde(default)]
     pub entry: Option<String>,
 }
@@ -61,9 +61,9 @@ pub enum Kind {
     Port,
     /// Several ports as one.
     Bond {
-        /// How it uses its ports.
+        /// How the bond uses its ports.
         mode: BondMode,
-        /// Its MAC address, if it is not that of its first port.
+        /// The bond's MAC address, if it is not that of its first port.
         mac: Option<Mac>,
         /// The options of that mode.
         #[serde(default)]
@@ -71,14 +71,14 @@ pub enum Kind {
     },
     /// A switch between its ports.
     Bridge {
-        /// Its MAC address, if it is not that of its first port.
+        /// The bridge's MAC address, if it is not that of its first port.
         mac: Option<Mac>,
     },
     /// A tagged network.
     Vlan {
         /// The interface that carries it.
         on: String,
-        /// Its tag.
+        /// The VLAN ID.
         id: u16,
     },
     /// A partition of the InfiniBand port `on`.
@@ -242,7 +242,7 @@ pub enum Step {
 
 /// Whether two interfaces have addresses in one subnet. The kernel then answers ARP for both on either.
 pub fn share_subnet(one: &Link, other: &Link) -> bool {
-    let is_shared = |address: &IpNet| other.addresses.iter().any(|it| it.trunc() == address.trunc());
+    let is_shared = |address: &IpNet| other.addresses.iter().any(|theirs| theirs.trunc() == address.trunc());
     one.addresses.iter().any(|address| !is_local(address.addr()) && is_shared(address))
 }
 

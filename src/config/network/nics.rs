@@ -1,4 +1,4 @@
-//! The names of NICs, and the NICs of entries that do not resolve. Does no I/O.
+//! Renames NICs, and keeps the settings of NICs whose entries do not resolve. Does no I/O.
 
 use std::collections::{BTreeMap, HashSet};
 
@@ -84,7 +84,7 @@ pub fn misnamed(links: &Links, observed: &Observed) -> (Renames, Renames) {
 pub fn between(links: &Links, next: &Links) -> Renames {
     let mut renames = Renames::new();
     for (name, link) in links.iter().filter(|(_, link)| link.nic.is_some()) {
-        let has_nic = |name: &&String| next.get(*name).is_some_and(|it| it.nic == link.nic);
+        let has_nic = |name: &&String| next.get(*name).is_some_and(|next_link| next_link.nic == link.nic);
         // Two NICs may have one address, so the old name comes first.
         let new = std::iter::once(name).chain(next.keys()).find(has_nic);
         renames.extend(new.filter(|new| *new != name).map(|new| (name.clone(), new.clone())));
@@ -169,7 +169,7 @@ mod tests {
         assert_eq!(Vec::from_iter(links.keys()), ["eth0", "ib0", "ib1", "ib3", "ib4", "v"]);
         assert_eq!(links["ib1"].entry.as_deref(), Some("ib1"));
         assert_eq!(links["v"].kind, Kind::Vlan { on: "ib1".into(), id: 5 });
-        assert_matches!(&mistakes[..], [it] if it.name == "ib2" && it.why.contains("stays ib3"));
+        assert_matches!(&mistakes[..], [only] if only.name == "ib2" && only.why.contains("stays ib3"));
     }
 
     #[test]

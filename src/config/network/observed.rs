@@ -18,34 +18,34 @@ pub struct Observed {
 /// An interface as the kernel has it.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Seen {
-    /// Its index. A NIC gets a new one when its driver is loaded again.
+    /// The interface's index. A NIC gets a new one when its driver is loaded again.
     pub index: u32,
-    /// Its name.
+    /// The interface's name.
     pub name: String,
     /// The permanent MAC address, if it is a NIC.
     pub nic: Option<String>,
-    /// Whether it is set up.
+    /// Whether the interface is set up.
     pub is_up: bool,
-    /// Whether it has a carrier.
+    /// Whether the interface has a carrier.
     pub has_link: bool,
-    /// Whether it has a link, and no address that the kernel still tests.
+    /// Whether the interface has a link, and no address that the kernel still tests.
     pub is_ready: bool,
-    /// Its MTU in bytes.
+    /// The interface's MTU in bytes.
     pub mtu: u32,
     /// The index of its bond or bridge.
     pub master: Option<u32>,
     /// The index of its VRF.
     pub vrf: Option<u32>,
-    /// Its addresses.
+    /// The interface's addresses.
     pub addresses: BTreeSet<IpNet>,
     /// The routes over it, in all tables.
     pub routes: Vec<Route>,
 }
 
 impl Seen {
-    /// Whether it has this route.
+    /// Whether the interface has this route.
     pub fn has_route(&self, route: &Route) -> bool {
-        self.routes.iter().any(|it| it.place() == route.place() && it.via == route.via)
+        self.routes.iter().any(|existing| existing.place() == route.place() && existing.via == route.via)
     }
 }
 
@@ -66,7 +66,7 @@ impl Observed {
         self.interfaces.iter().find(|seen| seen.master.is_none() && has_address(seen))
     }
 
-    /// Finds those of the `links` that exist. A NIC may have another name.
+    /// Finds the `links` that exist. A NIC may have another name.
     pub fn locate<'a>(&self, links: &'a Links) -> BTreeMap<&'a String, &Seen> {
         let mut found = BTreeMap::new();
         for (name, link) in links {
@@ -112,6 +112,6 @@ impl Observed {
 
     /// Whether any interface has a route that `route` would replace.
     pub(super) fn has_route_like(&self, route: &Route) -> bool {
-        self.interfaces.iter().flat_map(|seen| &seen.routes).any(|it| it.place() == route.place())
+        self.interfaces.iter().flat_map(|seen| &seen.routes).any(|existing| existing.place() == route.place())
     }
 }

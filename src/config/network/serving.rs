@@ -16,7 +16,7 @@ use crate::network::observed::{Observed, Seen};
 pub struct Needs {
     /// The interface that the operator or the configuration has named.
     pub interface: String,
-    /// Its permanent MAC address, if it is a NIC. A NIC may return under another name.
+    /// The interface's permanent MAC address, if it is a NIC. A NIC may return under another name.
     pub nic: Option<String>,
     /// The index of the interface that the node has used last.
     pub last_index: Option<u32>,

@@ -31,9 +31,9 @@ type SignedOf<'a> = &'a dyn Fn(Option<&str>) -> Option<Signed>;
 /// The faults of a configuration.
 #[derive(Debug, Default)]
 pub struct Faults {
-    /// Those that it has with any image.
+    /// The faults that the configuration has with any image.
     pub errors: Vec<Problem>,
-    /// Those that another image could cure, and all notes.
+    /// The faults that another image could cure, and all notes.
     pub others: Findings,
 }
 
@@ -357,9 +357,10 @@ fn never_started(
         let files = configuration.systems.values().chain([layer]).flat_map(|layer| present(&layer.files));
         let has_drop_in = files
             .filter_map(|(path, _)| units::unit_at(path))
-            .any(|it| it == name || Some(it) == template.as_deref());
+            .any(|unit| unit == name || Some(unit) == template.as_deref());
         let is_named = || {
-            present(&layer.units).any(|(_, other)| other.text.as_ref().is_some_and(|it| it.contains(name)))
+            present(&layer.units)
+                .any(|(_, other)| other.text.as_ref().is_some_and(|text| text.contains(name)))
         };
         let remark = match unit.state {
             _ if units::has_install(text) || has_drop_in => return None,

@@ -1,4 +1,4 @@
-//! Finds machines that cannot boot the foreign image that the configuration gives them.
+//! Finds machines that cannot boot the third-party image that the configuration gives them.
 
 use std::collections::{BTreeMap, HashMap};
 

@@ -77,7 +77,7 @@ pub trait Image {
     /// Looks up a kernel module by its name or an alias.
     fn module(&self, name: &str) -> Module;
 
-    /// Whether it has a program, by path or by name.
+    /// Whether the image has a program, by path or by name.
     fn has_program(&self, name: &str) -> bool;
 
     /// Returns the units that its machines restart when `past` becomes `system`.
@@ -186,7 +186,7 @@ fn of_network(image: &dyn Image, interfaces: &Interfaces) -> ImageFindings {
             let why = "\"dhcp\" needs systemd-networkd, or NetworkManager for a NIC: add it to the image";
             // The image's own settings may start another client.
             let has_client =
-                ["dhclient", "dhcpcd", "udhcpc", "wicked"].iter().any(|it| image.has_program(it));
+                ["dhclient", "dhcpcd", "udhcpc", "wicked"].iter().any(|program| image.has_program(program));
             let list = if has_client { &mut verdict.notes } else { &mut verdict.doubts };
             list.push((field("network", name), why.to_owned()));
         }
@@ -234,8 +234,8 @@ pub fn check_sudoers(path: &str, content: &[u8]) -> Result<(), String> {
     let Some(output) = ["visudo", "/usr/sbin/visudo"].iter().find_map(|program| run(program).ok()) else {
         return Ok(());
     };
-    let said = String::from_utf8_lossy(&output.stderr);
-    match said.lines().find_map(|line| line.split_once("stdin:")) {
+    let printed = String::from_utf8_lossy(&output.stderr);
+    match printed.lines().find_map(|line| line.split_once("stdin:")) {
         Some((_, error)) if !output.status.success() => Err(format!("visudo refuses it: line {error}")),
         _ => Ok(()),
     }

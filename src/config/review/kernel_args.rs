@@ -52,7 +52,7 @@ impl Signed {
         let first = Parsed::read(&self.line).line;
         let later = Parsed::read(&format!("{} {arguments}", self.line)).line;
         let mut remarks = Vec::new();
-        remarks.extend(self.identity(first.keep_identity, later.keep_identity).map(|it| ("identity=", it)));
+        remarks.extend(self.identity(first.keep_identity, later.keep_identity).map(|why| ("identity=", why)));
         let movable = "put it into `--cmdline` of the image if that matters";
         let never_signed = "it acts only afterwards";
         let has_early_break = later.breaks.iter().any(|phase| EARLY_PHASES.contains(&phase.as_str()));
@@ -121,8 +121,8 @@ mod tests {
             ("never", true, "never", ""),
         ] {
             let line = format!("bootfabric.keep-identity={signed}");
-            let said = remarks(&line, is_private, &format!("bootfabric.keep_identity={wanted}"));
-            assert_eq!(said.split('(').next(), Some(expected), "{signed} {wanted}");
+            let reported = remarks(&line, is_private, &format!("bootfabric.keep_identity={wanted}"));
+            assert_eq!(reported.split('(').next(), Some(expected), "{signed} {wanted}");
             assert_eq!(remarks(&line, is_private, "quiet"), "");
         }
     }

@@ -113,7 +113,9 @@ impl Configuration {
         let written = interface.address.iter().flat_map(|addresses| &addresses.0);
         let addresses = written.filter_map(|address| match (address, fabric) {
             (InterfaceAddress::Fixed(address), Some(fabric)) => own(*address, fabric).ok(),
-            (InterfaceAddress::Fixed(address), None) => Some(*address).filter(|it| !is_network(*it)),
+            (InterfaceAddress::Fixed(address), None) => {
+                Some(*address).filter(|address| !is_network(*address))
+            }
             (InterfaceAddress::Dhcp, _) => None,
         });
         let is_routed = super::present(&interface.routes).next().is_some();
@@ -173,8 +175,10 @@ fn conflicts(base: &Base, links: &Links) -> Vec<Mistake> {
             let other_name = other.entry.as_ref().unwrap_or(other_name);
             // Each pair of routes is reported once, at the later entry.
             let is_later = other.entry.as_ref().is_none_or(|other| other < entry);
-            let same =
-                link.routes.iter().find(|route| other.routes.iter().any(|it| it.place() == route.place()));
+            let same = link
+                .routes
+                .iter()
+                .find(|route| other.routes.iter().any(|other_route| other_route.place() == route.place()));
             let why = if let Some(route) = same.filter(|_| is_later) {
                 let table = route.table.map_or_default(|table| format!(" in table {table}"));
                 format!(

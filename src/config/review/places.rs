@@ -33,7 +33,7 @@ impl<'a> Places<'a> {
     /// Like [`Self::problem`] for a field that layers add to. It is placed in a layer whose line has `word`.
     pub(super) fn problem_at_word(&self, path: &str, layers: &[&str], word: &str, why: String) -> Problem {
         let has_word = |at: &Range<usize>| {
-            self.texts.around(at.end).1.lines().next().is_some_and(|it| it.contains(word))
+            self.texts.around(at.end).1.lines().next().is_some_and(|line| line.contains(word))
         };
         let at = self.fields.get_or_init(|| self.index()).get(path).and_then(|all| {
             // A section for a range of machines is not among `layers`.
@@ -99,7 +99,8 @@ impl<'a> Places<'a> {
                     let kind = kind.get_ref();
                     let text = name.get_ref();
                     add(field(kind, text), name.span());
-                    if let Some((key, _)) = entry.get_ref().as_table().and_then(|it| it.get_key_value("pkey"))
+                    if let Some((key, _)) =
+                        entry.get_ref().as_table().and_then(|table| table.get_key_value("pkey"))
                     {
                         add(field(&field(kind, text), "pkey"), key.span());
                     }

@@ -67,7 +67,7 @@ pub fn find<'a>(
         let image = old.image_of(machine);
         let Some(os) = images.os(image) else { continue };
         let units = if is_thorough || began.elapsed() < BUDGET {
-            let names = configurations.map(|it| name_in(it, machine));
+            let names = configurations.map(|configuration| name_in(configuration, machine));
             let inputs =
                 (kinds, old.resolver(machine) == new.resolver(machine), templates.changed(kinds, names, &os));
             if !by_inputs.contains_key(&inputs) {
@@ -99,10 +99,12 @@ fn in_order<'a>(
     configurations: [&Arc<Configuration>; 2],
     machines: &[Option<&'a str>],
 ) -> Vec<(Kinds, Option<&'a str>)> {
-    let positions = configurations.map(|it| (it, kind_positions(it)));
+    let positions = configurations.map(|configuration| (configuration, kind_positions(configuration)));
     let mut by_kinds = BTreeMap::<Kinds, Vec<_>>::new();
     for &machine in machines {
-        let kinds = positions.each_ref().map(|(it, all)| all.get(&name_in(it, machine)).copied());
+        let kinds = positions
+            .each_ref()
+            .map(|(configuration, all)| all.get(&name_in(configuration, machine)).copied());
         if kinds[0].is_some() {
             by_kinds.entry(kinds).or_default().push(machine);
         }
@@ -119,7 +121,9 @@ fn in_order<'a>(
 
 fn kind_positions(configuration: &Configuration) -> BTreeMap<Option<&str>, usize> {
     let kinds = configuration.kinds().into_iter().enumerate();
-    kinds.flat_map(|(position, kind)| kind.machines.into_iter().map(move |it| (it, position))).collect()
+    kinds
+        .flat_map(|(position, kind)| kind.machines.into_iter().map(move |machine| (machine, position)))
+        .collect()
 }
 
 /// Renders the templates of both configurations.
@@ -132,7 +136,8 @@ struct Templates<'a> {
 
 impl<'a> Templates<'a> {
     fn new(configurations: [&'a Arc<Configuration>; 2]) -> Self {
-        let sides = configurations.map(|it| (&**it, Renderer::for_checks(it)));
+        let sides =
+            configurations.map(|configuration| (&**configuration, Renderer::for_checks(configuration)));
         Self { read_same_data: sides[0].1.reads_same_as(&sides[1].1), sides, by_kinds: BTreeMap::new() }
     }
 

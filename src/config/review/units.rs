@@ -150,9 +150,13 @@ mod tests {
             assert_eq!(remarks.len(), usize::from(!words.is_empty()), "{lines}: {remarks:?}");
             assert!(format!("{remarks:?}").contains(words), "{lines}: {remarks:?}");
         }
-        let said = String::from_utf8(verify.output().unwrap().stderr).unwrap();
+        let printed = String::from_utf8(verify.output().unwrap().stderr).unwrap();
         for (number, (lines, words)) in cases.iter().enumerate() {
-            assert_eq!(said.contains(&format!("/t{number}.timer:")), !words.is_empty(), "{lines}: {said}");
+            assert_eq!(
+                printed.contains(&format!("/t{number}.timer:")),
+                !words.is_empty(),
+                "{lines}: {printed}"
+            );
         }
     }
 }

@@ -35,7 +35,7 @@ impl<'a> Comparer<'a> {
         }
     }
 
-    /// Returns those of the `machines` for which `template` has another output, or may have.
+    /// Returns the `machines` for which `template` has another output, or may have.
     pub(super) fn changed<'b>(
         &mut self,
         template: &String,

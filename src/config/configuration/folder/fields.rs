@@ -30,7 +30,7 @@ pub(super) enum Kind {
 pub(super) struct Field {
     pub(super) kind: Kind,
     pub(super) value: String,
-    /// Its place in the text, with its quotes.
+    /// The string's place in the text, with its quotes.
     at: Range<usize>,
 }
 

@@ -84,9 +84,9 @@ mod tests {
                     assert_eq!(Some(names.join(" ").as_str()), expected, "{statement}");
                 }
                 Err(error) => {
-                    let said = error.to_string();
-                    let is_refused = said.contains("top:2: this statement can read any file");
-                    assert!(is_refused && expected.is_none(), "{statement}: {said}");
+                    let message = error.to_string();
+                    let is_refused = message.contains("top:2: this statement can read any file");
+                    assert!(is_refused && expected.is_none(), "{statement}: {message}");
                 }
             }
         }

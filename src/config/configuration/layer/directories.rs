@@ -16,7 +16,7 @@ use crate::configuration::words::FilePath;
 const MAX_PATH: usize = 80;
 /// Directories that the system uses before it has disks. Those below them may live on a disk.
 const EARLY: [&str; 5] = ["/etc", "/usr", "/var", "/var/lib", "/usr/share"];
-/// The same, with everything below.
+/// Directories that the system uses before it has disks, including everything below them.
 const EARLY_TREES: [&str; 23] = [
     "/bin",
     "/boot",

@@ -19,7 +19,7 @@ pub struct Mount {
 }
 
 impl Mount {
-    /// Whether it has an option, with or without a value.
+    /// Whether the mount has an option, with or without a value.
     pub fn has_option(&self, name: &str) -> bool {
         let mut options = self.options.iter().flat_map(|options| options.split(','));
         options.any(|option| option.split('=').next() == Some(name))
@@ -64,8 +64,9 @@ impl TryFrom<String> for SwapDevice {
     type Error = String;
 
     fn try_from(text: String) -> Result<Self, String> {
-        let name =
-            ["/", "LABEL=", "UUID=", "PARTLABEL=", "PARTUUID="].iter().find_map(|it| text.strip_prefix(it));
+        let name = ["/", "LABEL=", "UUID=", "PARTLABEL=", "PARTUUID="]
+            .iter()
+            .find_map(|prefix| text.strip_prefix(prefix));
         let is_plain = |byte: u8| byte.is_ascii_alphanumeric() || b"/:._+-".contains(&byte);
         if name.is_some_and(|name| (1..256).contains(&name.len()) && name.bytes().all(is_plain)) {
             return Ok(Self(text));

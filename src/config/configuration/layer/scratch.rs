@@ -24,7 +24,7 @@ const HIDDEN: &str = "/mnt/bootfabric";
 const HIDDEN_MODE: u32 = 0o700;
 /// Directories whose files the system needs. An empty filesystem must not hide them.
 const NEEDED: [&str; 8] = ["/boot", "/root", "/usr", "/usr/bin", "/usr/lib", "/usr/sbin", "/var", "/var/lib"];
-/// The same, with everything below.
+/// Directories that an empty filesystem must not hide, including everything below them.
 const NEEDED_TREES: [&str; 6] = ["/bin", "/etc", "/lib", "/lib64", "/run", "/sbin"];
 
 /// Directories in which programs and users keep what must last.
@@ -238,7 +238,7 @@ impl TryFrom<String> for EraseCode {
 /// An entry of one machine, with all layers merged. Machines store it as JSON.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Volume {
-    /// Its disks; `None` only in an entry with a fault.
+    /// The entry's disks; `None` only if the entry has a fault.
     pub disks: Option<Disks>,
     /// How many disks a rule takes; `None` for all.
     pub count: Option<NonZeroU8>,
@@ -266,12 +266,12 @@ pub struct Volume {
 pub type ConfiguredFiles = BTreeMap<String, bool>;
 
 impl Volume {
-    /// Whether it is mounted only for its `directories`.
+    /// Whether the volume is mounted only for its `directories`.
     pub fn is_hidden(&self) -> bool {
         self.mount.as_ref().is_some_and(|point| Path::new(point).starts_with(HIDDEN))
     }
 
-    /// Whether it may have more than one disk.
+    /// Whether the volume may have more than one disk.
     pub fn may_be_striped(&self) -> bool {
         match &self.disks {
             Some(Disks::Named(names)) => names.len() > 1,
@@ -390,7 +390,7 @@ impl Scratch {
     fn fault(&self) -> Option<&'static str> {
         let is_swap = self.kind == Some(Kind::Swap);
         let has = |option: &str| {
-            self.options.iter().flat_map(|all| all.split(',')).any(|it| it.starts_with(option))
+            self.options.iter().flat_map(|all| all.split(',')).any(|given| given.starts_with(option))
         };
         if self.disks.is_none() {
             Some("set `disks`: serial:NUMBER, pci:ADDRESS, or a rule like \"nvme\"")

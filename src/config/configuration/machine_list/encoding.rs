@@ -1,4 +1,4 @@
-//! A list of machines as bytes, which only the same program reads again.
+//! Serializes a list of machines. Only the same program reads these bytes again.
 
 use std::sync::Arc;
 
@@ -80,7 +80,7 @@ fn table(fields: Vec<(String, Tagged)>) -> Option<Table> {
 struct Encoded {
     name: String,
     has_only_vars: bool,
-    /// Those `vars`, or else all fields.
+    /// The section's `vars` if it has nothing else, otherwise all its fields.
     values: Vec<(String, Tagged)>,
 }
 

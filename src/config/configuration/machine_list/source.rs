@@ -1,4 +1,4 @@
-//! Identifies everything that a list of machines is made from.
+//! Identifies all inputs from which a list of machines is built.
 
 use fabric::id::Hash;
 use serde::{Deserialize, Serialize};

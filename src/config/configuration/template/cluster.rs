@@ -1,4 +1,4 @@
-//! What a worker is told about a configuration, and about the machine that it renders a template for.
+//! The data that a template worker receives: the configuration, and the machine to render a template for.
 
 use std::collections::{BTreeMap, BTreeSet, HashMap, HashSet};
 use std::net::{IpAddr, Ipv4Addr};
@@ -61,10 +61,10 @@ impl Data {
 /// The machine that a template is rendered for.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 pub(crate) struct Subject {
-    /// Its name in the configuration.
+    /// The machine's name in the configuration.
     pub(super) machine: Option<String>,
     pub(super) name: String,
-    /// Its main address.
+    /// The machine's main address.
     pub(super) address: Option<IpAddr>,
     pub(super) domain: Option<String>,
 }

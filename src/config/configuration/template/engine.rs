@@ -1,4 +1,4 @@
-//! Compiles and renders templates, and words their errors.
+//! Compiles and renders templates, and formats their errors.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -9,7 +9,7 @@ use minijinja::{AutoEscape, Environment, Error, ErrorKind, UndefinedBehavior, Va
 
 use super::cluster::{Cluster, Distribution, Subject};
 use super::source::{self, Whitespace};
-use super::variables::{Context, View, World};
+use super::variables::{Context, IndexedCluster, View};
 use super::{Limits, collections, filters, formats, methods, patterns};
 use crate::configuration::Problem;
 
@@ -34,7 +34,7 @@ pub(super) struct Failure {
 
 /// Renders the templates of one configuration.
 pub(super) struct Engine {
-    world: Arc<World>,
+    world: Arc<IndexedCluster>,
     limits: Limits,
     /// One for each treatment of white space that a template asks for.
     environments: BTreeMap<Whitespace, Environment<'static>>,
@@ -42,7 +42,7 @@ pub(super) struct Engine {
 
 impl Engine {
     pub(super) fn new(cluster: Cluster, limits: Limits) -> Self {
-        Self { world: Arc::new(World::new(cluster)), limits, environments: BTreeMap::new() }
+        Self { world: Arc::new(IndexedCluster::new(cluster)), limits, environments: BTreeMap::new() }
     }
 
     /// Returns the variables of a machine that runs the distribution `os`.
@@ -118,7 +118,7 @@ impl Engine {
     }
 }
 
-fn environment(world: &Arc<World>, whitespace: Whitespace, limits: Limits) -> Environment<'static> {
+fn environment(world: &Arc<IndexedCluster>, whitespace: Whitespace, limits: Limits) -> Environment<'static> {
     let mut environment = Environment::new();
     environment.set_undefined_behavior(UndefinedBehavior::SemiStrict);
     // Errors then name the undefined value.

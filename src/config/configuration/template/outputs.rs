@@ -16,9 +16,9 @@ pub(crate) struct Output {
     pub(crate) hash: [u8; 32],
     /// Whether the template has read the machine's distribution.
     pub(crate) reads_os: bool,
-    /// Whether it has read the machine's address or domain.
+    /// Whether the template has read the machine's address or domain.
     pub(crate) reads_address: bool,
-    /// Whether it has read the machine's name.
+    /// Whether the template has read the machine's name.
     pub(crate) reads_name: bool,
 }
 

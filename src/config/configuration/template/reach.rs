@@ -53,9 +53,9 @@ impl Pattern {
 #[derive(Debug, Default)]
 pub(crate) struct Reach {
     patterns: BTreeSet<Pattern>,
-    /// Whether they can read the `vars` and the image of other machines.
+    /// Whether the templates can read the `vars` and the image of other machines.
     pub(crate) reads_other_machines: bool,
-    /// Whether they can read which machines are in which group.
+    /// Whether the templates can read which machines are in which group.
     pub(crate) reads_groups: bool,
     pub(crate) variables: Variables,
 }
@@ -88,7 +88,7 @@ impl Reach {
         reach
     }
 
-    /// Whether they can read the file `name`, which need not exist.
+    /// Whether the templates can read the file `name`, which need not exist.
     pub(crate) fn has(&self, name: &str) -> bool {
         self.patterns.iter().any(|pattern| pattern.matches(name))
     }

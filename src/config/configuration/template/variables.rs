@@ -17,7 +17,7 @@ const FUNCTIONS: [&str; 4] = ["range", "dict", "namespace", "debug"];
 
 /// A [`Cluster`] with indexes.
 #[derive(Debug)]
-pub(super) struct World {
+pub(super) struct IndexedCluster {
     cluster: Cluster,
     /// The values of [`Cluster::vars`].
     vars: Vec<BTreeMap<String, Value>>,
@@ -27,7 +27,7 @@ pub(super) struct World {
     groups: Value,
 }
 
-impl World {
+impl IndexedCluster {
     pub(super) fn new(cluster: Cluster) -> Self {
         let hosts =
             cluster.hosts.iter().enumerate().map(|(n, host)| (host.subject.name.clone(), n)).collect();
@@ -81,28 +81,32 @@ pub(super) enum Input {
 /// One machine as a template sees it.
 #[derive(Debug)]
 pub(super) struct View {
-    world: Arc<World>,
-    /// Its index in the cluster.
+    world: Arc<IndexedCluster>,
+    /// The machine's index in the cluster.
     host: Option<usize>,
     /// Set for the machine that the template is rendered for.
-    own: Option<Own>,
+    own: Option<RenderState>,
 }
 
 #[derive(Debug)]
-struct Own {
+struct RenderState {
     subject: Subject,
     os: Distribution,
     /// What a template has read.
     inputs: Mutex<BTreeMap<Input, Value>>,
-    /// Whether it has looked at other machines.
+    /// Whether the template has looked at other machines.
     reads_others: AtomicBool,
 }
 
 impl View {
-    pub(super) fn of_subject(world: &Arc<World>, subject: Subject, os: &Distribution) -> Arc<Self> {
+    pub(super) fn of_subject(world: &Arc<IndexedCluster>, subject: Subject, os: &Distribution) -> Arc<Self> {
         let host = subject.machine.as_ref().and_then(|name| world.hosts.get(name)).copied();
-        let own =
-            Own { subject, os: os.clone(), inputs: Mutex::default(), reads_others: AtomicBool::new(false) };
+        let own = RenderState {
+            subject,
+            os: os.clone(),
+            inputs: Mutex::default(),
+            reads_others: AtomicBool::new(false),
+        };
         Arc::new(Self { world: Arc::clone(world), host, own: Some(own) })
     }
 
@@ -117,7 +121,7 @@ impl View {
     }
 
     /// Returns all machines, and records that.
-    fn others(&self) -> &Arc<World> {
+    fn others(&self) -> &Arc<IndexedCluster> {
         if let Some(own) = &self.own {
             own.reads_others.store(true, Ordering::Relaxed);
         }
@@ -303,7 +307,7 @@ impl Object for HostVars {
 /// `nodes` or `hostvars`: the machines by name.
 #[derive(Debug)]
 struct Hosts {
-    world: Arc<World>,
+    world: Arc<IndexedCluster>,
     present: fn(Arc<View>) -> Value,
 }
 

@@ -50,7 +50,7 @@ pub(super) enum Request {
     Compile(String),
     /// Answered with the output.
     Render { name: String, subject: Subject, os: Distribution },
-    /// The same for a cluster without the other machines. Answered with `None` if the template reads those.
+    /// Renders for a cluster without the other machines. Answered with `None` if the template reads those.
     RenderAlone { name: String, subject: Subject, os: Distribution },
     /// Answered with a [`TestRendering`](super::TestRendering).
     Try { name: String, subjects: Vec<Subject>, os: Distribution, is_thorough: bool },
@@ -104,20 +104,20 @@ impl Worker {
     fn cause_of_death(&mut self) -> Option<String> {
         let child = self.child.as_mut()?;
         // Rust's runtime aborts in both cases, and only its message tells them apart.
-        let said = io::read_to_string(child.stderr.take()?).unwrap_or_default();
+        let printed = io::read_to_string(child.stderr.take()?).unwrap_or_default();
         let signal = child.wait().ok().and_then(|status| Signal::try_from(status.signal()?).ok());
         if signal == Some(Signal::SIGXCPU) {
             let seconds = self.limits.seconds;
             Some(format!("the template exceeds the time limit of {seconds} s: check its loops"))
-        } else if said.contains("memory allocation") || signal == Some(Signal::SIGKILL) {
+        } else if printed.contains("memory allocation") || signal == Some(Signal::SIGKILL) {
             Some(format!("the template exceeds the memory limit of {MAX_MEMORY} MiB: check its loops"))
-        } else if said.contains("overflowed its stack") || signal == Some(Signal::SIGSEGV) {
+        } else if printed.contains("overflowed its stack") || signal == Some(Signal::SIGSEGV) {
             Some(format!(
                 "the template exceeds the depth limit ({STACK} MiB of stack): nest expressions and values less deeply"
             ))
         } else {
-            let said = said.split_whitespace().collect::<Vec<_>>().join(" ");
-            (!said.is_empty()).then(|| format!("rendering failed: {said}"))
+            let printed = printed.split_whitespace().collect::<Vec<_>>().join(" ");
+            (!printed.is_empty()).then(|| format!("rendering failed: {printed}"))
         }
     }
 }

@@ -27,8 +27,10 @@ pub(super) fn take(host: &mut Node, subnet: Ipv4Net, owner: &str, remarks: &mut 
         Value::Map(map) => map.values().collect(),
         Value::Text(_) => Vec::new(),
     };
-    let is_in_subnet = |it: &&&Node| text(it, "ip4").is_some_and(|address| is_inside(address, subnet));
-    let boot = interfaces.iter().find(is_in_subnet).or(interfaces.iter().min_by_key(|it| it.line));
+    let is_in_subnet =
+        |interface: &&&Node| text(interface, "ip4").is_some_and(|address| is_inside(address, subnet));
+    let boot =
+        interfaces.iter().find(is_in_subnet).or(interfaces.iter().min_by_key(|interface| interface.line));
     let addresses = boot.map_or_default(|interface| plain(interface, OF_INTERFACE));
     if !addresses.is_empty() {
         if interfaces.len() > 1 {

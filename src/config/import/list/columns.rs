@@ -72,7 +72,7 @@ impl Column {
         let title = plain(title);
         let is_address = |rest: &str| matches!(rest, "" | "ip" | "ipv4");
         let short = ["address", "adresse", "addr"].iter().find_map(|end| title.strip_suffix(*end));
-        let of_bmc = BMCS.split(' ').find_map(|it| short.unwrap_or(&title).strip_prefix(it));
+        let of_bmc = BMCS.split(' ').find_map(|prefix| short.unwrap_or(&title).strip_prefix(prefix));
         Some(match (short.unwrap_or(&title), of_bmc) {
             ("", _) if short.is_none() => return None,
             (_, Some("user" | "username")) => Self::BmcUser,
@@ -94,12 +94,13 @@ impl Column {
     /// Reads the titles that count only if no usual one fills the field.
     fn rare(title: &str) -> Option<Self> {
         let title =
-            ["address", "adresse", "addr"].iter().fold(plain(title), |title, it| title.replace(it, ""));
+            ["address", "adresse", "addr"].iter().fold(plain(title), |title, word| title.replace(word, ""));
         let is_of_boot_port = |word: &str| {
             let port = title.strip_prefix(word).or_else(|| title.strip_suffix(word));
             port.is_some_and(|port| is_in(BOOT_PORTS, port))
         };
-        let of_bmc = BMCS.split(' ').chain(RARE_BMCS.split(' ')).find_map(|it| title.strip_prefix(it));
+        let of_bmc =
+            BMCS.split(' ').chain(RARE_BMCS.split(' ')).find_map(|prefix| title.strip_prefix(prefix));
         Some(match (title.as_str(), of_bmc) {
             (_, Some("" | "ip" | "ipv4" | "host" | "hostname")) => Self::Bmc,
             (_, Some("user" | "username")) => Self::BmcUser,
@@ -154,7 +155,7 @@ impl Choice {
         self.title.parse::<usize>().is_ok()
     }
 
-    /// Whether it names the column at `index`, which has this `title`.
+    /// Whether the choice names the column at `index`, which has this `title`.
     pub(super) fn names(&self, index: usize, title: &str) -> bool {
         match self.title.parse::<usize>() {
             Ok(number) => number == index + 1,
@@ -177,7 +178,7 @@ pub(super) fn address(cell: &str) -> Option<Ipv4Addr> {
 struct Source<'a> {
     index: usize,
     title: &'a str,
-    /// Those that are filled.
+    /// The column's cells that are not empty.
     cells: Vec<&'a str>,
 }
 
@@ -226,7 +227,7 @@ impl Source<'_> {
         } else if self.has_macs() {
             Some(Column::Mac)
         } else {
-            self.is_mostly(|cell| address(cell).is_some_and(|it| subnet.contains(&it)))
+            self.is_mostly(|cell| address(cell).is_some_and(|address| subnet.contains(&address)))
                 .then_some(Column::Address)
         }
     }
@@ -285,7 +286,8 @@ impl Columns {
         let all: Vec<Source<'_>> = all.collect();
         let mut found = BTreeMap::<Column, Vec<&Source<'_>>>::new();
         for choice in choices {
-            let named: Vec<_> = all.iter().filter(|it| choice.names(it.index, it.title)).collect();
+            let named: Vec<_> =
+                all.iter().filter(|source| choice.names(source.index, source.title)).collect();
             if named.is_empty() && !choice.title.is_empty() {
                 let title = &choice.title;
                 let why = if !title.is_ascii() && header.cells.iter().any(|cell| is_damaged(cell)) {
@@ -299,29 +301,31 @@ impl Columns {
         }
         let mut taken: HashSet<usize> = found.values().flatten().map(|column| column.index).collect();
         for &column in Column::value_variants() {
-            let best = found
-                .entry(column)
-                .or_insert_with(|| by_title(column, all.iter().filter(|it| !taken.contains(&it.index))));
-            taken.extend(best.iter().map(|it| it.index));
+            let best = found.entry(column).or_insert_with(|| {
+                by_title(column, all.iter().filter(|source| !taken.contains(&source.index)))
+            });
+            taken.extend(best.iter().map(|source| source.index));
             check_agreement(column, best, &rows)?;
         }
         for column in [Column::Mac, Column::Address] {
             let known = found.entry(column).or_default();
-            if choices.iter().any(|it| it.column == column) || known.iter().any(|it| !it.cells.is_empty()) {
+            if choices.iter().any(|choice| choice.column == column)
+                || known.iter().any(|source| !source.cells.is_empty())
+            {
                 continue;
             }
-            let free = all.iter().filter(|it| !taken.contains(&it.index));
-            let likely: Vec<_> = free.filter(|it| it.suggests(subnet) == Some(column)).collect();
-            taken.extend(likely.iter().map(|it| it.index));
+            let free = all.iter().filter(|source| !taken.contains(&source.index));
+            let likely: Vec<_> = free.filter(|source| source.suggests(subnet) == Some(column)).collect();
+            taken.extend(likely.iter().map(|source| source.index));
             known.extend(by_cells(column, &likely, header.line, draft));
         }
-        for source in all.iter().filter(|it| !taken.contains(&it.index) && !it.cells.is_empty()) {
+        for source in all.iter().filter(|source| !taken.contains(&source.index) && !source.cells.is_empty()) {
             draft.remarks.note(header.line, &format!("column {}", source.label()), "", &source.why_unread());
         }
         Ok(Self(
             found
                 .into_iter()
-                .map(|(column, all)| (column, all.iter().map(|it| it.index).collect()))
+                .map(|(column, all)| (column, all.iter().map(|source| source.index).collect()))
                 .collect(),
         ))
     }
@@ -351,11 +355,11 @@ fn by_title<'a>(column: Column, free: impl Iterator<Item = &'a Source<'a>>) -> V
         titled => titled == Some(column),
     };
     let mut titled: Vec<_> = free.filter(is_titled).collect();
-    let best = titled.iter().map(|it| rank(it)).max();
-    titled.retain(|it| match column {
+    let best = titled.iter().map(|source| rank(source)).max();
+    titled.retain(|source| match column {
         Column::Group => true,
-        Column::BmcPort | Column::BmcMac => it.fits(column),
-        _ => Some(rank(it)) == best,
+        Column::BmcPort | Column::BmcMac => source.fits(column),
+        _ => Some(rank(source)) == best,
     });
     titled
 }
@@ -395,11 +399,12 @@ fn check_agreement(column: Column, sources: &[&Source<'_>], rows: &[&Row]) -> Re
             || a.parse::<Mac>().is_ok_and(|a| b.parse() == Ok(a))
     };
     for row in rows.iter().filter(|_| column != Column::Group) {
-        let mut filled = sources.iter().filter(|it| !row.cell(it.index).is_empty());
+        let mut filled = sources.iter().filter(|source| !row.cell(source.index).is_empty());
         if let Some(first) = filled.next()
-            && let Some(other) = filled.find(|it| !is_same(row.cell(first.index), row.cell(it.index)))
+            && let Some(other) = filled.find(|source| !is_same(row.cell(first.index), row.cell(source.index)))
         {
-            let [(a, take_a), (b, take_b)] = [first, other].map(|it| (it.label(), it.option(column)));
+            let [(a, take_a), (b, take_b)] =
+                [first, other].map(|source| (source.label(), source.option(column)));
             let why = format!(
                 "the columns {a} and {b} mean the same, and differ here: add `{take_a}` or `{take_b}`"
             );

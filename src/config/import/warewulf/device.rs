@@ -18,9 +18,9 @@ const MODES: [&str; 7] =
 /// A network device. Texts that it lacks are empty.
 #[derive(Debug, Default)]
 pub(super) struct Device {
-    /// Its key in the file.
+    /// The device's key in the file.
     pub(super) network: String,
-    /// Its name on the machine.
+    /// The device's name on the machine.
     pub(super) name: String,
     pub(super) line: usize,
     pub(super) kind: String,
@@ -41,14 +41,14 @@ pub(super) struct Device {
     pub(super) parent: String,
     pub(super) vlan: String,
     pub(super) dns: Vec<String>,
-    /// Its search domains.
+    /// The device's search domains.
     pub(super) domains: Vec<String>,
     /// Destinations and their routers.
     pub(super) routes: Vec<(String, String)>,
 }
 
 impl Device {
-    /// Whether it has an IPv4 address that `subnet` lacks.
+    /// Whether the device has an IPv4 address that `subnet` lacks.
     pub(super) fn is_outside(&self, subnet: Ipv4Net) -> bool {
         self.address.parse::<Ipv4Addr>().is_ok_and(|address| !subnet.contains(&address))
     }
@@ -58,7 +58,7 @@ impl Device {
         let tags = layer.keys(&[DEVICES, network, "tags"]);
         let mut line = layer.line;
         let has_prefix6 = layer.get(&[DEVICES, network, "prefixlen6"]).is_some();
-        let kind = layer.get(&[DEVICES, network, "type"]).map(|it| it.texts.join(" ").to_lowercase());
+        let kind = layer.get(&[DEVICES, network, "type"]).map(|field| field.texts.join(" ").to_lowercase());
         let kind = kind.unwrap_or_default();
         let mut take = |path: &[&str]| {
             let (text, at) = layer.take(&[&[DEVICES, network][..], path].concat()).unwrap_or_default();
@@ -113,10 +113,14 @@ impl Device {
             mtu: take(&["mtu"]),
             is_primary: [take(&["primary"]), take(&["default"])]
                 .into_iter()
-                .any(|it| is(it, ["true", "yes", "1"])),
+                .any(|value| is(value, ["true", "yes", "1"])),
             is_off: is(take(&["onboot"]), ["false", "no", "0"]),
             master,
-            mode: mode.parse::<usize>().ok().and_then(|at| MODES.get(at)).map_or(mode, |it| (*it).to_owned()),
+            mode: mode
+                .parse::<usize>()
+                .ok()
+                .and_then(|at| MODES.get(at))
+                .map_or(mode, |name| (*name).to_owned()),
             hash_policy,
             parent: take(&["tags", "parent_device"]),
             vlan: take(&["tags", "vlan_id"]),
@@ -127,7 +131,7 @@ impl Device {
         Self { line, ..device }
     }
 
-    /// Whether it is an InfiniBand port or partition. OpenHPC's recipes give these a name like `ib0`, and no type.
+    /// Whether the device is an InfiniBand port or partition. OpenHPC's recipes give these a name like `ib0`, and no type.
     pub(super) fn is_infiniband(&self) -> bool {
         let rest = self.name.strip_prefix("ib").map(|rest| rest.trim_start_matches(['o', 'p', 'P', 's']));
         let has_name = rest.is_some_and(|rest| rest.starts_with(char::is_numeric));

@@ -48,8 +48,8 @@ fn parent<'a>(all: &'a [Device], device: &Device) -> Option<&'a Device> {
 /// Returns the NIC below a device: the port that has a bond's MAC address, or else the first with any.
 fn nic_below<'a>(all: &'a [Device], device: &'a Device) -> &'a Device {
     let lower = parent(all, device).unwrap_or(device);
-    let nics = ports(all, lower).chain([lower]).filter(|it| it.nic().is_some());
-    nics.min_by_key(|it| (it.kind == "bond", it.nic() != lower.nic())).unwrap_or(device)
+    let nics = ports(all, lower).chain([lower]).filter(|port| port.nic().is_some());
+    nics.min_by_key(|port| (port.kind == "bond", port.nic() != lower.nic())).unwrap_or(device)
 }
 
 impl Devices<'_> {
@@ -57,8 +57,8 @@ impl Devices<'_> {
     fn port(&self, device: &Device) -> Option<String> {
         if device.kind == "bond" {
             let mut ports = ports(self.all, device).peekable();
-            let is_whole =
-                ports.peek().is_some() && ports.all(|it| it.kind != "bond" && self.port(it).is_some());
+            let is_whole = ports.peek().is_some()
+                && ports.all(|member| member.kind != "bond" && self.port(member).is_some());
             is_whole.then(|| device.name.clone())
         } else if device.network == self.nic.network {
             Some("boot".into())
@@ -92,7 +92,8 @@ impl Devices<'_> {
             (fields, device)
         } else if let Some((_, id)) = device.vlan() {
             // The VLAN's own `hwaddr` is that of its NIC.
-            let parent = parent(self.all, device).filter(|it| it.kind == "bond" || self.port(it).is_some());
+            let parent =
+                parent(self.all, device).filter(|lower| lower.kind == "bond" || self.port(lower).is_some());
             let parent = parent.unwrap_or(device);
             // The kernel names a partition by its key in hexadecimal.
             let id = match u16::from_str_radix(id, 16) {
@@ -236,14 +237,20 @@ pub(super) fn convert(
     // Warewulf's resolv.conf has the tags of all devices.
     let of_all = |of: fn(&Device) -> &Vec<String>| {
         let mut seen = HashSet::new();
-        [boot].into_iter().chain(&all).flat_map(of).filter(|it| seen.insert(*it)).cloned().collect::<Vec<_>>()
+        [boot]
+            .into_iter()
+            .chain(&all)
+            .flat_map(of)
+            .filter(|value| seen.insert(*value))
+            .cloned()
+            .collect::<Vec<_>>()
     };
     let mut domains = of_all(|device| &device.domains);
     for domain in domains.split_off(domains.len().min(1)) {
         let why = format!("a subnet has one search domain, so `{domain}` is not searched");
         remarks.note(boot.line, "tags.DNSSEARCH", &listed.name, &why);
     }
-    let routers = Some(boot.gateway.clone()).into_iter().filter(|it| !it.is_empty()).collect();
+    let routers = Some(boot.gateway.clone()).into_iter().filter(|gateway| !gateway.is_empty()).collect();
     [routers, of_all(|device| &device.dns), domains]
 }
 

@@ -23,7 +23,7 @@ fn applied(text: &str) -> (Links, Observed) {
     let (mut links, mistakes) = resolve(&toml::from_str(text).unwrap(), &base(), |nic| Ok(nic.to_owned()));
     assert_eq!(mistakes, []);
     let index_of =
-        |name: &String| u32::try_from(links.keys().position(|it| it == name).unwrap()).unwrap() + 1;
+        |name: &String| u32::try_from(links.keys().position(|key| key == name).unwrap()).unwrap() + 1;
     let mut observed = Observed::default();
     for (name, link) in &links {
         let of_subnet = |address: &IpNet| Route { to: address.trunc(), via: None, table: None, metric: None };
@@ -105,7 +105,7 @@ fn undo(links: &Links, observed: &mut Observed, mut is_chosen: impl FnMut() -> b
             undone.push(Step::AddAddress(name.clone(), *address));
         }
         for route in link.routes.iter().filter(|_| is_chosen()) {
-            seen.routes.retain(|it| it != route);
+            seen.routes.retain(|other| other != route);
             undone.push(Step::AddRoute(name.clone(), route.clone()));
         }
     }
@@ -113,7 +113,7 @@ fn undo(links: &Links, observed: &mut Observed, mut is_chosen: impl FnMut() -> b
 }
 
 /// Adds what Kubernetes would.
-fn add_strangers(observed: &mut Observed) {
+fn add_unmanaged(observed: &mut Observed) {
     observed.interfaces.push(Seen { index: 99, name: "cni0".into(), ..Seen::default() });
     observed.rules.insert(Rule { from: [10, 244, 0, 1].into(), table: 7 });
     for seen in &mut observed.interfaces {
@@ -141,7 +141,7 @@ proptest! {
     #[test]
     fn exactly_the_undone_settings_are_restored(text in any_network(), seed in any::<u64>()) {
         let (links, mut observed) = applied(&text);
-        add_strangers(&mut observed);
+        add_unmanaged(&mut observed);
         prop_assert_eq!(compare(&links, &observed), NetworkRepair::default());
         let mut bits = seed;
         let undone = undo(&links, &mut observed, || {
@@ -165,10 +165,10 @@ fn a_card_that_returns_gets_its_name_its_settings_and_what_was_on_it() {
     let NetworkRepair { steps, problems } = compare(&links, &observed);
     assert_eq!((steps.len(), problems.len(), problems[0].0.as_str()), (0, 1, "ib0"));
 
-    let stranger = Seen { name: "ib0".into(), nic: Some("another".into()), ..Seen::default() };
-    let with_stranger =
-        Observed { interfaces: [observed.interfaces.clone(), vec![stranger]].concat(), ..observed.clone() };
-    assert_eq!(compare(&links, &with_stranger).steps, []);
+    let unrelated = Seen { name: "ib0".into(), nic: Some("another".into()), ..Seen::default() };
+    let with_unrelated =
+        Observed { interfaces: [observed.interfaces.clone(), vec![unrelated]].concat(), ..observed.clone() };
+    assert_eq!(compare(&links, &with_unrelated).steps, []);
 
     observed.interfaces.push(Seen { name: "ib7".into(), nic: links["ib0"].nic.clone(), ..Seen::default() });
     let expected = [

@@ -39,12 +39,12 @@ impl Variables {
         }
     }
 
-    /// Whether they can read the entry `name`.
+    /// Whether the templates can read the entry `name`.
     pub(crate) fn has(&self, name: &str) -> bool {
         self.has_of_others(name) || self.words.contains(name)
     }
 
-    /// Whether they can read the entry `name` of another machine than the one that they are rendered for.
+    /// Whether the templates can read the entry `name` of another machine than the one that they are rendered for.
     pub(crate) fn has_of_others(&self, name: &str) -> bool {
         self.reads_any || self.attributes.contains(name)
     }
