@@ -1,8 +1,8 @@
-//! Names the package of a firmware file, and finds the files that the kernel has missed.
+//! Names the package of a firmware file, and finds the files that the kernel failed to load.
 
 use std::collections::BTreeSet;
 
-/// The package of Ubuntu and Enterprise Linux, which has the files of all common NICs.
+/// The package of Ubuntu and Enterprise Linux, which has the files of all common devices.
 pub const COMPLETE_PACKAGE: &str = "linux-firmware";
 
 /// The packages of Debian 13, with the beginnings of their files for NICs and disk controllers.

@@ -49,9 +49,9 @@ const MAX_LIST: usize = 1024;
 pub struct Hardware {
     /// The maker of the machine.
     pub vendor: String,
-    /// Its product name.
+    /// The machine's product name.
     pub model: String,
-    /// Its serial number, or else that of its mainboard.
+    /// The machine's serial number, or else that of its mainboard.
     pub serial: String,
     /// The UUID that its firmware reports, unless many boards share it.
     pub uuid: String,
@@ -65,15 +65,15 @@ pub struct Hardware {
     pub secure_boot: String,
     /// The version of its TPM, `2.0` or `1.2`; empty if the kernel has found none.
     pub tpm: String,
-    /// Its processors.
+    /// The machine's processors.
     pub processors: Processors,
-    /// Its memory.
+    /// The machine's memory.
     pub memory: Memory,
-    /// Its PCI devices for networks, storage, graphics and computing, by address.
+    /// The machine's PCI devices for networks, storage, graphics and computing, by address.
     pub cards: Vec<Card>,
-    /// Its network ports.
+    /// The machine's network ports.
     pub ports: Vec<Port>,
-    /// Its disks.
+    /// The machine's disks.
     pub disks: Vec<Disk>,
     /// The address of its BMC.
     pub bmc: Option<Ipv4Addr>,
@@ -111,9 +111,9 @@ pub struct Memory {
 pub struct Module {
     /// The label of its slot.
     pub slot: String,
-    /// Its size in bytes.
+    /// The module's size in bytes.
     pub size: u64,
-    /// Its type, such as `DDR5`.
+    /// The module's type, such as `DDR5`.
     pub kind: String,
     /// The speed at which it runs, in MT/s.
     pub speed: Option<u32>,
@@ -123,15 +123,15 @@ pub struct Module {
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct Card {
-    /// Its PCI address, such as `0000:3b:00.0`.
+    /// The device's PCI address, such as `0000:3b:00.0`.
     pub address: String,
     /// `network`, `storage`, `gpu`, `display` or `accelerator`.
     pub kind: String,
     /// The numbers of its vendor and its model, such as `15b3:101b`.
     pub id: String,
-    /// Their names: see [`name_cards`].
+    /// The names of the device's vendor and model: see [`name_cards`].
     pub name: String,
-    /// Its driver; empty if none is loaded.
+    /// The device's driver; empty if none is loaded.
     pub driver: String,
     /// The speed of its PCIe link, such as `16.0 GT/s`. For a GPU it is the highest, because idle ones slow down.
     pub pcie_speed: String,
@@ -147,7 +147,7 @@ pub struct Card {
 pub struct Port {
     /// The kernel's name for it.
     pub name: String,
-    /// Its own Ethernet address, even in a bond.
+    /// The port's own Ethernet address, even in a bond.
     pub mac: String,
     /// The PCI address of its card.
     pub card: String,
@@ -165,15 +165,15 @@ pub struct Port {
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct Disk {
-    /// Its device file, which may change with each boot.
+    /// The disk's device file, which may change with each boot.
     pub device: String,
     /// `nvme`, `ssd` or `hdd`.
     pub kind: String,
-    /// Its product name.
+    /// The disk's product name.
     pub model: String,
-    /// Its size in bytes.
+    /// The disk's size in bytes.
     pub size: u64,
-    /// Its serial number.
+    /// The disk's serial number.
     pub serial: String,
     /// The PCI address of its controller.
     pub controller: String,
@@ -262,7 +262,7 @@ pub fn model() -> (String, String) {
 /// Returns the entries of a directory, sorted.
 fn entries(directory: &Path) -> Vec<PathBuf> {
     let mut all: Vec<_> =
-        fs::read_dir(directory).into_iter().flatten().flatten().map(|it| it.path()).collect();
+        fs::read_dir(directory).into_iter().flatten().flatten().map(|entry| entry.path()).collect();
     all.sort();
     all
 }

@@ -1,4 +1,4 @@
-//! One small HTTP request for each connection: to another node, or to a program of this machine.
+//! A minimal HTTP client with one request per connection, for other nodes and for programs on this machine.
 
 use std::fmt::Display;
 use std::io;

@@ -150,7 +150,9 @@ impl<D: Read + Write, F: FnOnce() -> Option<Result<Tpm<D>, TpmError>>> Sources<F
                 (None, _) => Ok(None),
             };
             let lasting = lasting.map_err(|problem| identity.problem = problem).unwrap_or_default();
-            key = Some(lasting.map_or_else(|| Ok(NodeKey::generate()), |it| node_key(&it, trust_root))?);
+            key = Some(
+                lasting.map_or_else(|| Ok(NodeKey::generate()), |secret| node_key(&secret, trust_root))?,
+            );
         }
         // Whatever this boot uses, the key of another boot may be a member.
         if let Some(Ok(tpm)) = &mut tpm {

@@ -1,4 +1,4 @@
-//! Changes the machine that the program runs on. The node and the first stage decide when.
+//! Makes changes to the local machine: disks, network, identity and system. The node and the first stage decide when.
 //!
 //! | module | owns |
 //! |---|---|

@@ -17,7 +17,7 @@ use linux_raw_sys::loop_device::{
 /// A read-only block device over a file. The kernel removes it when it is neither open nor mounted.
 #[derive(Debug)]
 pub struct LoopDevice {
-    /// Its device file.
+    /// The device file.
     pub path: PathBuf,
     /// Keeps the device open, so that it stays.
     file: File,

@@ -97,6 +97,6 @@ mod tests {
     #[test]
     fn intels_file_begins_at_a_multiple_of_sixteen_bytes() {
         let archive = archive(b"first", b"second").unwrap();
-        assert_eq!(archive.windows(5).position(|it| it == b"first").unwrap() % 16, 0);
+        assert_eq!(archive.windows(5).position(|window| window == b"first").unwrap() % 16, 0);
     }
 }

@@ -133,7 +133,11 @@ impl State {
         let (mut next, mut mistakes) = resolve(wanted, &self.base, |nic| ports::find(&ports, nic));
         for (name, link) in &mut next {
             // The boot NIC may be gone.
-            link.nic = self.links.get(name).filter(|_| *name == self.base.port).and_then(|it| it.nic.clone());
+            link.nic = self
+                .links
+                .get(name)
+                .filter(|_| *name == self.base.port)
+                .and_then(|current| current.nic.clone());
         }
         observed.identify(&mut next);
         let taken = nics::name_by_entries(&mut next, wanted, &observed);
@@ -242,7 +246,7 @@ impl State {
     fn steps(&self, old: &Links, new: &Links) -> Vec<Step> {
         let mut steps = steps(old, new);
         let is_fabric =
-            |step: &Step| matches!(step, Step::AddAddress(_, it) if *it == self.base.address.into());
+            |step: &Step| matches!(step, Step::AddAddress(_, added) if *added == self.base.address.into());
         let first = steps.iter().position(|step| matches!(step, Step::AddAddress(..)));
         if let Some((first, own)) = first.zip(steps.iter().position(is_fabric)) {
             let own = steps.remove(own);

@@ -1,4 +1,4 @@
-//! The files of the node's program, while a rollout hands the node over to that of another build.
+//! Manages the node's executables while a rollout hands the running node over to the program of another build.
 //!
 //! A node that has handed over runs another release than its kernel command line names. A record says which program
 //! belongs to which release, so each process finds its own release, however the handover has ended.

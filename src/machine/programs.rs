@@ -25,8 +25,9 @@ pub(crate) fn output(program: &str, arguments: &[&str]) -> anyhow::Result<Output
 /// Runs a program of the system, which must succeed.
 pub(crate) fn run(program: &str, arguments: &[&str]) -> anyhow::Result<()> {
     let Output { status, stderr, .. } = output(program, arguments)?;
-    let said = String::from_utf8_lossy(&stderr).split_whitespace().collect::<Vec<_>>().join(" ");
-    let why = if said.is_empty() { status.to_string() } else { said.chars().take(MAX_MESSAGE).collect() };
+    let printed = String::from_utf8_lossy(&stderr).split_whitespace().collect::<Vec<_>>().join(" ");
+    let why =
+        if printed.is_empty() { status.to_string() } else { printed.chars().take(MAX_MESSAGE).collect() };
     ensure!(status.success(), "{program} failed: {why}");
     Ok(())
 }

@@ -45,9 +45,9 @@ const SYMLINK: u32 = 0o120_000;
 /// The boot that follows a soft reboot.
 #[derive(Debug, Clone, Copy)]
 pub struct Next<'a> {
-    /// Its files.
+    /// The files that are passed to the next first stage.
     pub carried: Carried<'a>,
-    /// Its kernel command line, which only the first stage and the node read.
+    /// The next boot's kernel command line, which only the first stage and the node read.
     pub line: &'a str,
     /// Whether the blobs are on the filesystem of the state directory. A store on a disk keeps them by itself.
     pub links_blobs: bool,

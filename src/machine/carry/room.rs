@@ -1,4 +1,4 @@
-//! Core: how much memory kexec needs.
+//! Estimates how much memory kexec needs. Does no I/O.
 //!
 //! A kernel that runs out of memory during the load returns no error: it kills programs, the node among them.
 

@@ -23,13 +23,13 @@ const USUAL_BLOCK: u64 = 512;
 /// An open disk.
 #[derive(Debug)]
 pub(super) struct Disk {
-    /// Its device file.
+    /// The disk's device file.
     pub(super) path: PathBuf,
     /// The open device.
     pub(super) file: File,
-    /// Its size in bytes.
+    /// The disk's size in bytes.
     pub(super) size: u64,
-    /// Its logical block size in bytes.
+    /// The disk's logical block size in bytes.
     pub(super) block: u64,
 }
 
@@ -132,7 +132,7 @@ fn listed(nodes: &[PathBuf]) -> String {
     }
 }
 
-/// Whether the device behind the device file `node` can be unplugged while the machine runs: a USB stick, a NIC.
+/// Whether the device behind the device file `node` can be unplugged while the machine runs: a USB stick, an SD card.
 #[must_use]
 pub fn is_removable(node: &Path) -> bool {
     let sys = Path::new(CLASS).join(node.file_name().unwrap_or_default());
@@ -157,8 +157,9 @@ pub(crate) fn serials(sys: &Path) -> impl Iterator<Item = String> {
 /// a virtual subsystem, which has links to them.
 pub(super) fn ways(sys: &Path) -> Vec<PathBuf> {
     let Ok(own) = fs::canonicalize(sys) else { return Vec::new() };
-    let subsystem =
-        own.parent().filter(|above| above.parent().is_some_and(|it| it.ends_with("nvme-subsystem")));
+    let subsystem = own
+        .parent()
+        .filter(|above| above.parent().is_some_and(|directory| directory.ends_with("nvme-subsystem")));
     let Some(subsystem) = subsystem else { return vec![own] };
     let is_controller = |path: &PathBuf| path.is_symlink() && path.join("transport").exists();
     let entries = fs::read_dir(subsystem).into_iter().flatten().flatten().map(|entry| entry.path());

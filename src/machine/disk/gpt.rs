@@ -34,15 +34,15 @@ pub(super) fn random_guid() -> io::Result<Uuid> {
 /// A partition.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) struct Partition {
-    /// Its type.
+    /// The partition's type.
     pub(super) kind: Uuid,
-    /// Its GUID.
+    /// The partition's GUID.
     pub(super) id: Uuid,
-    /// Its first byte on the disk.
+    /// The partition's first byte on the disk.
     pub(super) start: u64,
-    /// Its size in bytes.
+    /// The partition's size in bytes.
     pub(super) length: u64,
-    /// Its name, up to 36 characters.
+    /// The partition's name, up to 36 characters.
     pub(super) name: String,
 }
 
@@ -58,9 +58,9 @@ pub(super) struct Table {
 /// A part of an encoded table.
 #[derive(Debug)]
 pub(super) struct Piece {
-    /// Its first byte on the disk.
+    /// The piece's first byte on the disk.
     pub(super) at: u64,
-    /// Its content.
+    /// The piece's content.
     pub(super) bytes: Vec<u8>,
 }
 

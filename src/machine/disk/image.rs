@@ -8,7 +8,7 @@ use serde::{Deserialize, Serialize};
 pub struct Image {
     /// Object id of the signed release, in hexadecimal.
     pub release: String,
-    /// Its title in the boot menu.
+    /// The image's title in the boot menu.
     pub title: String,
     /// Id of the kernel blob.
     pub kernel: String,

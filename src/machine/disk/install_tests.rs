@@ -137,13 +137,13 @@ fn run(program: &str, arguments: &[&str]) -> String {
 }
 
 /// A store with a tiny image, the boot loader, and a small root with properties that copies easily lose.
-struct Material {
+struct Fixture {
     directory: tempfile::TempDir,
     blobs: Vec<String>,
     release: String,
 }
 
-impl Material {
+impl Fixture {
     fn new() -> Self {
         let directory = tempfile::tempdir().unwrap();
         let path = |name: &str| directory.path().join(name);
@@ -208,8 +208,8 @@ fn quiet(_: &str) {}
 #[test]
 fn an_empty_disk_gets_all_partitions_with_their_content() {
     let Some(disk) = Loop::new(1024) else { return };
-    let material = Material::new();
-    let request = material.request(&disk.path);
+    let fixture = Fixture::new();
+    let request = fixture.request(&disk.path);
     let done = install(&request, &quiet).unwrap();
     assert!(run("sfdisk", &["--verify", disk.path.to_str().unwrap()]).contains("No errors"));
     let parts: Vec<_> = (1..=5).map(|number| disk.part(number)).collect();
@@ -227,10 +227,7 @@ fn an_empty_disk_gets_all_partitions_with_their_content() {
     let program = fs::metadata(at("program")).unwrap();
     assert_eq!((program.mode(), program.uid(), program.gid(), program.nlink()), (0o10_4755, 1000, 7, 2));
     assert_eq!(program.ino(), fs::metadata(at("same")).unwrap().ino());
-    assert_eq!(
-        program.mtime(),
-        fs::metadata(material.directory.path().join("tree/program")).unwrap().mtime()
-    );
+    assert_eq!(program.mtime(), fs::metadata(fixture.directory.path().join("tree/program")).unwrap().mtime());
     assert_eq!(fs::read_link(at("link")).unwrap(), Path::new("/nowhere"));
     assert_eq!(fs::metadata(at("null")).unwrap().rdev(), nix::sys::stat::makedev(1, 3));
     assert_eq!(fs::metadata(at("in \"2040\"")).unwrap().mtime(), LATE.cast_signed());
@@ -247,10 +244,10 @@ fn an_empty_disk_gets_all_partitions_with_their_content() {
     let store = Store::open_reader(kept.0.path(), StoreOptions::default()).unwrap();
     let mut blobs: Vec<_> = store.blobs().into_iter().map(|info| info.reference.blob.to_string()).collect();
     blobs.sort();
-    let mut wanted = material.blobs.clone();
+    let mut wanted = fixture.blobs.clone();
     wanted.sort();
     assert_eq!(blobs, wanted, "the image, and no other");
-    assert_eq!(store.head(RELEASE).unwrap().unwrap().to_string(), material.release);
+    assert_eq!(store.head(RELEASE).unwrap().unwrap().to_string(), fixture.release);
 
     let efi = fatfs::FileSystem::new(
         fs::File::options().read(true).write(true).open(node(5)).unwrap(),
@@ -269,7 +266,7 @@ fn an_empty_disk_gets_all_partitions_with_their_content() {
     // Read by the code of GRUB.
     let seen = run("grub-fstest", &[disk.node(), "cat", "(loop0,gpt5)/boot/grub.cfg"]);
     assert_eq!(seen, config);
-    assert!(!material.directory.path().join("scratch").exists());
+    assert!(!fixture.directory.path().join("scratch").exists());
 }
 
 const RELEASE: &str = model::settings::RELEASE_HEAD;
@@ -277,29 +274,29 @@ const RELEASE: &str = model::settings::RELEASE_HEAD;
 #[test]
 fn an_installation_is_recognised_and_not_erased_without_permission() {
     let Some(disk) = Loop::new(1024) else { return };
-    let material = Material::new();
-    let mut request = material.request(&disk.path);
+    let fixture = Fixture::new();
+    let mut request = fixture.request(&disk.path);
     let first = install(&request, &quiet).unwrap();
     let name: DiskName = request.disk.parse().unwrap();
-    assert_eq!(installed(&name, &material.release, &[]).unwrap(), Some(first.clone()));
+    assert_eq!(installed(&name, &fixture.release, &[]).unwrap(), Some(first.clone()));
     assert_eq!(installed(&name, &"0".repeat(64), &[]).unwrap(), None);
     let refused = install(&request, &quiet).unwrap_err().to_string();
     assert!(refused.contains("holds an installation of bootfabric"), "{refused}");
     let whole = fs::File::options().write(true).open(&disk.path).unwrap();
     whole.write_all_at(&[0; 512], disk.table().partitions[1].start).unwrap();
     drop(whole);
-    assert!(installed(&name, &material.release, &[]).unwrap_err().is::<crate::disk::slots::Damaged>());
+    assert!(installed(&name, &fixture.release, &[]).unwrap_err().is::<crate::disk::slots::Damaged>());
     request.wipe = true;
     let second = install(&request, &quiet).unwrap();
     assert_ne!(first.root, second.root);
-    assert_eq!(installed(&name, &material.release, &[]).unwrap(), Some(second));
+    assert_eq!(installed(&name, &fixture.release, &[]).unwrap(), Some(second));
 }
 
 #[test]
 fn a_disk_that_is_too_small_or_in_use_or_has_data_is_not_changed() {
     let Some(disk) = Loop::new(256) else { return };
-    let material = Material::new();
-    let request = material.request(&disk.path);
+    let fixture = Fixture::new();
+    let request = fixture.request(&disk.path);
     let error = install(&request, &quiet).unwrap_err();
     assert!(error.is::<TooSmall>(), "{error}");
     assert!(disk.is_zero());
@@ -317,8 +314,8 @@ fn a_disk_that_is_too_small_or_in_use_or_has_data_is_not_changed() {
 #[test]
 fn a_damaged_blob_is_not_installed() {
     let Some(disk) = Loop::new(400) else { return };
-    let material = Material::new();
-    let request = Request { root: None, ..material.request(&disk.path) };
+    let fixture = Fixture::new();
+    let request = Request { root: None, ..fixture.request(&disk.path) };
     fs::write(request.store.join("blobs").join(&request.image.kernel), "a kennel").unwrap();
     let error = install(&request, &quiet).unwrap_err().to_string();
     assert!(error.contains("is damaged in the store"), "{error}");
@@ -328,8 +325,8 @@ fn a_damaged_blob_is_not_installed() {
 #[test]
 fn a_disk_that_loses_a_filesystem_is_no_success() {
     let Some(disk) = Loop::new(400) else { return };
-    let material = Material::new();
-    let request = Request { root: None, ..material.request(&disk.path) };
+    let fixture = Fixture::new();
+    let request = Request { root: None, ..fixture.request(&disk.path) };
     let lose = |step: &str| {
         if step == "partition table" {
             // Below the cache of the disk, where the store begins.
@@ -351,9 +348,9 @@ fn a_disk_with_an_open_partition_is_not_changed() {
         partitions::add(&whole, number.into(), place).unwrap();
     }
     let _user = fs::File::open(format!("{}p2", disk.node())).unwrap();
-    let material = Material::new();
+    let fixture = Fixture::new();
     let error =
-        install(&Request { wipe: true, root: None, ..material.request(&disk.path) }, &quiet).unwrap_err();
+        install(&Request { wipe: true, root: None, ..fixture.request(&disk.path) }, &quiet).unwrap_err();
     assert!(format!("{error:#}").contains("p2 is in use"), "{error:#}");
     assert_eq!(probe::read(&fs::File::open(&disk.path).unwrap(), 0, 7).unwrap(), b"a table");
     assert_eq!(partitions::known(&disk.path).len(), 2);
@@ -362,8 +359,8 @@ fn a_disk_with_an_open_partition_is_not_changed() {
 #[test]
 fn a_raid_member_is_neither_a_store_nor_an_installation() {
     let Some(disk) = Loop::new(400) else { return };
-    let material = Material::new();
-    let request = Request { wipe: true, root: None, ..material.request(&disk.path) };
+    let fixture = Fixture::new();
+    let request = Request { wipe: true, root: None, ..fixture.request(&disk.path) };
     let name: DiskName = request.disk.parse().unwrap();
     for version in ["0.90", "1.0", "1.2"] {
         // Each installation also clears the RAID of the one before.
@@ -374,7 +371,7 @@ fn a_raid_member_is_neither_a_store_nor_an_installation() {
         make_md(version, store.node());
         assert_eq!(member(), Some("a RAID member"));
         assert_eq!(
-            (installed(&name, &material.release, &[]).unwrap(), earlier_store(&name).unwrap()),
+            (installed(&name, &fixture.release, &[]).unwrap(), earlier_store(&name).unwrap()),
             (None, None)
         );
     }
@@ -385,16 +382,16 @@ fn a_raid_member_is_neither_a_store_nor_an_installation() {
 #[test]
 fn an_interrupted_installation_can_be_repeated() {
     let Some(disk) = Loop::new(1024) else { return };
-    let material = Material::new();
-    let mut request = material.request(&disk.path);
-    request.root = Some(material.directory.path().join("no such tree"));
+    let fixture = Fixture::new();
+    let mut request = fixture.request(&disk.path);
+    request.root = Some(fixture.directory.path().join("no such tree"));
     assert!(install(&request, &quiet).is_err());
     assert!(disk.is_zero(), "a missing root is noticed before anything is written");
     request.root = None;
     let stopped = std::panic::catch_unwind(|| install(&request, &|step| assert_ne!(step, "boot loader")));
     assert!(stopped.is_err() && !disk.is_zero());
     let name: DiskName = request.disk.parse().unwrap();
-    assert_eq!(installed(&name, &material.release, &[]).unwrap(), None);
+    assert_eq!(installed(&name, &fixture.release, &[]).unwrap(), None);
     assert!(check(&name, false).is_ok());
     let done = install(&request, &quiet).unwrap();
     assert_eq!(done.root, None);

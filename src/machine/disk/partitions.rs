@@ -49,27 +49,28 @@ const DELETE: c_int = 2;
 
 /// A partition that the kernel knows.
 #[derive(Debug)]
-pub(super) struct Known {
+pub(super) struct KernelPartition {
     pub(super) number: c_int,
-    /// Its device file.
+    /// The partition's device file.
     pub(super) path: PathBuf,
     pub(super) place: Extent,
 }
 
 /// Returns the partitions that the kernel knows on the disk with this device file, by number.
-pub(super) fn known(disk: &Path) -> Vec<Known> {
+pub(super) fn known(disk: &Path) -> Vec<KernelPartition> {
     let describe = |entry: fs::DirEntry| {
         let sys = entry.path();
         // The kernel counts sectors of 512 bytes, whatever the block size is.
         let bytes = |name| attribute(&sys, name)?.parse::<u64>().ok()?.checked_mul(512);
-        Some(Known {
+        Some(KernelPartition {
             number: attribute(&sys, "partition")?.parse().ok()?,
             path: Path::new("/dev").join(entry.file_name()),
             place: Extent { start: bytes("start")?, length: bytes("size")? },
         })
     };
     let entries = fs::read_dir(Path::new(CLASS).join(disk.file_name().unwrap_or_default()));
-    let mut all: Vec<Known> = entries.into_iter().flatten().flatten().filter_map(describe).collect();
+    let mut all: Vec<KernelPartition> =
+        entries.into_iter().flatten().flatten().filter_map(describe).collect();
     all.sort_by_key(|part| part.number);
     all
 }
@@ -95,7 +96,7 @@ pub(super) fn add(disk: &File, number: c_int, place: Extent) -> io::Result<()> {
 ///
 /// Fails if any program has one open, even without a claim, as a virtual machine has.
 pub(super) fn remove_all<'a>(disks: impl IntoIterator<Item = (&'a Path, &'a File)>) -> anyhow::Result<()> {
-    let mut removed: Vec<(&File, Known)> = Vec::new();
+    let mut removed: Vec<(&File, KernelPartition)> = Vec::new();
     for (path, file) in disks {
         for part in known(path) {
             if let Err(error) = change(file, DELETE, part.number, Extent { start: 0, length: 0 }) {

@@ -28,7 +28,7 @@ use super::{ROOT_LABEL, STORE_LABEL, mke2fs, partitions};
 /// A disk with empty filesystems.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Prepared {
-    /// Its device file.
+    /// The disk's device file.
     pub(super) disk: PathBuf,
     pub(super) size: u64,
     pub(super) block: u64,
@@ -38,7 +38,7 @@ pub struct Prepared {
 }
 
 impl Prepared {
-    /// Returns its device file.
+    /// Returns the disk's device file.
     #[must_use]
     pub fn disk(&self) -> &Path {
         &self.disk

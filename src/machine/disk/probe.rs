@@ -12,7 +12,7 @@ use uuid::Uuid;
 
 use super::gpt::{self, Table};
 use super::layout::{Extent, NAME};
-use super::signature::{self, Ends, Weight};
+use super::signature::{self, Confidence, Ends};
 
 /// Bytes at either end of a disk that are outside of its partitions. They hold the partition table and the mark.
 pub(super) const ENDS: u64 = 1 << 20;
@@ -56,9 +56,11 @@ pub(super) fn content(disk: &File, size: u64, block: u64) -> io::Result<Content>
     }
     let found = ends.signatures();
     // The mark vouches for the table. An installation writes no other signature.
-    let beyond_table = found.iter().find(|it| it.at >= ENDS / 2);
+    let beyond_table = found.iter().find(|signature| signature.at >= ENDS / 2);
     if is_marked(disk, size, block)? {
-        return Ok(beyond_table.map_or(Content::Unfinished(table), |it| Content::Foreign(it.what)));
+        return Ok(
+            beyond_table.map_or(Content::Unfinished(table), |signature| Content::Foreign(signature.what))
+        );
     }
     if let Some(found) = found.first() {
         return Ok(Content::Foreign(found.what));
@@ -108,7 +110,11 @@ pub(super) fn ends(disk: &File, Extent { start, length }: Extent) -> io::Result<
 /// Describes the RAID that `place` is a member of. A filesystem that is visible there belongs to the array, or is a
 /// remnant: mounting it would damage the array.
 pub(super) fn container(disk: &File, place: Extent) -> io::Result<Option<&'static str>> {
-    Ok(ends(disk, place)?.signatures().iter().find(|it| it.weight == Weight::Proof).map(|it| it.what))
+    Ok(ends(disk, place)?
+        .signatures()
+        .iter()
+        .find(|signature| signature.confidence == Confidence::Proof)
+        .map(|signature| signature.what))
 }
 
 /// Describes the RAID that a disk or partition is a member of, if any. Its filesystem must not be mounted then.
@@ -147,9 +153,9 @@ pub(super) fn read(disk: &File, at: u64, length: usize) -> io::Result<Vec<u8>> {
 /// An ext filesystem.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Ext {
-    /// Its UUID.
+    /// The filesystem's UUID.
     pub uuid: String,
-    /// Its label, or an empty text.
+    /// The filesystem's label, or an empty text.
     pub label: String,
 }
 

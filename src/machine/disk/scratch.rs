@@ -362,7 +362,7 @@ impl Attempt<'_> {
                 let entries: Entries = load(&self.state.join(ENTRIES))?.unwrap_or_default();
                 let is_open = |name: &str| !record.contains_key(name);
                 let open = || entries.iter().filter(|(name, _)| is_open(name)).map(|(_, entry)| entry);
-                for disk in disks.iter_mut().filter(|disk| open().any(|it| decide::selects(it, disk))) {
+                for disk in disks.iter_mut().filter(|disk| open().any(|entry| decide::selects(entry, disk))) {
                     disk.read();
                     self.look_for_claim(disk);
                 }
@@ -406,7 +406,8 @@ impl Attempt<'_> {
         let paths = survey::paths(members.iter().copied());
         let is_new = matches!(step, Step::Make(_));
         // An attempt may have ended between the mount and the record.
-        let running = volume::device_of(name, &members).filter(|it| !is_new && volume::is_active(entry, it));
+        let running =
+            volume::device_of(name, &members).filter(|device| !is_new && volume::is_active(entry, device));
         let device = match running {
             Some(device) => device,
             None => {

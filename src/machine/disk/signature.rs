@@ -77,15 +77,15 @@ pub(super) struct Ends {
 
 /// A signature.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) struct Found {
+pub(super) struct Signature {
     pub(super) at: u64,
     pub(super) what: &'static str,
-    pub(super) weight: Weight,
+    pub(super) confidence: Confidence,
 }
 
 /// How much a signature says in a place where the content of a file could be.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) enum Weight {
+pub(super) enum Confidence {
     /// Too little for libblkid: two bytes, or only a part of what it checks.
     Hint,
     /// The right bytes in the right place.
@@ -104,7 +104,7 @@ impl Ends {
     }
 
     /// Returns all signatures. Those of RAID come first, because a member may show the start of its array too.
-    pub(super) fn signatures(&self) -> Vec<Found> {
+    pub(super) fn signatures(&self) -> Vec<Signature> {
         let before_end = |bytes: u64| (self.size / SECTOR * SECTOR).checked_sub(bytes);
         let promise = PROMISE.map(|sectors| (sectors * SECTOR, b"Promise Technology, Inc.".as_slice(), RAID));
         let at_end = AT_END.into_iter().chain(promise);
@@ -112,9 +112,9 @@ impl Ends {
         let plain = at_end.chain(AT_START).filter(|(at, magic, _)| self.block(*at).starts_with(magic));
         let plain = plain.map(|(at, magic, what)| {
             let is_hint = magic.len() < 4 || magic == MD_MAGIC.to_le_bytes();
-            Found { at, what, weight: if is_hint { Weight::Hint } else { Weight::Match } }
+            Signature { at, what, confidence: if is_hint { Confidence::Hint } else { Confidence::Match } }
         });
-        let aligned = |unit: u64, units: u64| (self.size / unit).checked_sub(units).map(|it| it * unit);
+        let aligned = |unit: u64, units: u64| (self.size / unit).checked_sub(units).map(|start| start * unit);
         let md = [Some(0), Some(BLOCK), aligned(BLOCK, 2)].into_iter().flatten().filter_map(|at| self.md(at));
         let old_md = aligned(64 << 10, 1).and_then(|at| self.old_md(at));
         let ddf = [1, 257].into_iter().filter_map(|sectors| self.ddf(aligned(SECTOR, sectors)?));
@@ -123,33 +123,38 @@ impl Ends {
     }
 
     /// Recognises md's metadata 1.0 to 1.2 (`struct mdp_superblock_1` in linux/raid/md_p.h).
-    fn md(&self, at: u64) -> Option<Found> {
+    fn md(&self, at: u64) -> Option<Signature> {
         let block = self.block(at);
         let magic = u32_at(block, 0)?;
         let version = u32_at(block, 4)?;
         let sector = u64_at(block, 144)?;
-        (magic == MD_MAGIC && version == 1 && sector == at / SECTOR).then_some(Found {
+        (magic == MD_MAGIC && version == 1 && sector == at / SECTOR).then_some(Signature {
             at,
             what: RAID,
-            weight: Weight::Proof,
+            confidence: Confidence::Proof,
         })
     }
 
     /// Recognises md's metadata 0.90 (`mdp_super_t`), which has the byte order of the machine that wrote it.
-    fn old_md(&self, at: u64) -> Option<Found> {
+    fn old_md(&self, at: u64) -> Option<Signature> {
         let block = self.block(at);
         let is_swapped = u32_at(block, 0)? != MD_MAGIC;
-        let word =
-            |number: usize| u32_at(block, 4 * number).map(|it| if is_swapped { it.swap_bytes() } else { it });
+        let word = |number: usize| {
+            u32_at(block, 4 * number).map(|word| if is_swapped { word.swap_bytes() } else { word })
+        };
         let used = u64::from(word(8)?) << 10;
         // RAID 0 records no size. Other levels use all of their smallest member, in whole chunks.
         let fits = used == 0 || used >= at - at / 8;
-        let weight = if fits && word(2)? >= 90 { Weight::Proof } else { Weight::Match };
-        (word(0)? == MD_MAGIC && word(1)? == 0 && used <= at).then_some(Found { at, what: RAID, weight })
+        let confidence = if fits && word(2)? >= 90 { Confidence::Proof } else { Confidence::Match };
+        (word(0)? == MD_MAGIC && word(1)? == 0 && used <= at).then_some(Signature {
+            at,
+            what: RAID,
+            confidence,
+        })
     }
 
     /// Recognises the anchor of SNIA's DDF. It names the sector of the primary header, which is near the end too.
-    fn ddf(&self, at: u64) -> Option<Found> {
+    fn ddf(&self, at: u64) -> Option<Signature> {
         let block = self.block(at);
         let primary = match block.first_chunk()? {
             b"\xde\x11\xde\x11" => u64_at(block, 96)?.swap_bytes(),
@@ -157,29 +162,30 @@ impl Ends {
             _ => return None,
         };
         let distance = at.checked_sub(primary.checked_mul(SECTOR)?)?;
-        let weight = if primary > 0 && distance <= 64 << 20 { Weight::Proof } else { Weight::Match };
-        Some(Found { at, what: RAID, weight })
+        let confidence =
+            if primary > 0 && distance <= 64 << 20 { Confidence::Proof } else { Confidence::Match };
+        Some(Signature { at, what: RAID, confidence })
     }
 
     /// Recognises the second header of LUKS 2, which records its offset.
-    fn second_luks_header(&self, at: u64) -> Option<Found> {
+    fn second_luks_header(&self, at: u64) -> Option<Signature> {
         let block = self.block(at);
-        (block.starts_with(b"SKUL\xba\xbe") && u64_at(block, 256)?.swap_bytes() == at).then_some(Found {
+        (block.starts_with(b"SKUL\xba\xbe") && u64_at(block, 256)?.swap_bytes() == at).then_some(Signature {
             at,
             what: LUKS,
-            weight: Weight::Match,
+            confidence: Confidence::Match,
         })
     }
 }
 
-impl Found {
+impl Signature {
     /// Whether no file can have caused it, in a filesystem that has only its own structures before `files`.
     pub(super) fn is_certain(&self, files: u64) -> bool {
-        match self.weight {
+        match self.confidence {
             // The first block has numbers that can look like a signature of two bytes.
-            Weight::Hint => (BLOCK..files).contains(&self.at),
-            Weight::Match => self.at < files,
-            Weight::Proof => true,
+            Confidence::Hint => (BLOCK..files).contains(&self.at),
+            Confidence::Match => self.at < files,
+            Confidence::Proof => true,
         }
     }
 }

@@ -13,7 +13,7 @@ use crate::disk::layout::Layout;
 use crate::disk::slots::{Next, Slots, Unfit};
 
 struct Installation {
-    material: Material,
+    fixture: Fixture,
     /// The root of the next version.
     next: Mounted,
     layout: Layout,
@@ -24,8 +24,8 @@ struct Installation {
 impl Installation {
     fn new() -> Option<Self> {
         let disk = Loop::with(1024, &["--partscan"])?;
-        let material = Material::new();
-        let request = material.request(&disk.path);
+        let fixture = Fixture::new();
+        let request = fixture.request(&disk.path);
         install(&request, &quiet).unwrap();
         let slots = Slots::on(&request.disk.parse().unwrap()).unwrap().unwrap();
         let layout = Layout::of(&disk.table()).unwrap();
@@ -34,11 +34,11 @@ impl Installation {
         for (number, place) in (1..).zip(layout.extents()) {
             let _ = partitions::add(&file, number, place);
         }
-        Some(Self { material, next: Mounted::memory(1), layout, slots, disk })
+        Some(Self { fixture, next: Mounted::memory(1), layout, slots, disk })
     }
 
     fn path(&self, name: &str) -> PathBuf {
-        self.material.directory.path().join(name)
+        self.fixture.directory.path().join(name)
     }
 
     fn writable(&self) -> fs::File {
@@ -68,7 +68,7 @@ impl Installation {
             memory_needed_mib: 0,
         };
         let id = ObjectId(Hash::of(options.concat().as_bytes()));
-        let state = self.material.directory.path();
+        let state = self.fixture.directory.path();
         self.slots.write(&Next { id, release: &release, line: "", store: store.path(), state })?;
         Ok(id)
     }
@@ -111,33 +111,35 @@ fn without_escapes(console: &str) -> String {
 
 #[test]
 fn a_disk_starts_with_a_damaged_state_and_its_node_repairs_that() {
-    let Some(it) = Installation::new() else { return };
-    let second = it.write_next(&[]).unwrap();
-    let directory = it.material.directory.path();
-    let state = it.slots.update(directory, |state| state.choose(second)).unwrap();
-    let damage = |file| fat::overwrite(&it.writable(), it.layout.efi, file, &"\0".repeat(512)).unwrap();
+    let Some(installation) = Installation::new() else { return };
+    let second = installation.write_next(&[]).unwrap();
+    let directory = installation.fixture.directory.path();
+    let state = installation.slots.update(directory, |state| state.choose(second)).unwrap();
+    let damage = |file| {
+        fat::overwrite(&installation.writable(), installation.layout.efi, file, &"\0".repeat(512)).unwrap()
+    };
 
     damage("boot/grubenv");
-    assert_eq!(it.first_title(), "second");
-    assert_eq!(it.slots.update(directory, |_| {}).unwrap(), state);
+    assert_eq!(installation.first_title(), "second");
+    assert_eq!(installation.slots.update(directory, |_| {}).unwrap(), state);
     damage("boot/grubenv.bak");
-    assert_eq!(it.slots.state().unwrap(), state);
+    assert_eq!(installation.slots.state().unwrap(), state);
     damage("boot/grubenv");
-    assert_eq!(it.first_title(), "small");
+    assert_eq!(installation.first_title(), "small");
 }
 
 #[test]
 fn a_damaged_spare_root_is_made_again() {
-    let Some(it) = Installation::new() else { return };
-    let spare = it.layout.pair.unwrap().root.unwrap();
+    let Some(installation) = Installation::new() else { return };
+    let spare = installation.layout.pair.unwrap().root.unwrap();
     // The superblock, then the descriptors of the block groups.
     for (at, file) in [(0, "one d 755 0 0"), (4096, "two d 755 0 0")] {
-        let disk = it.writable();
+        let disk = installation.writable();
         disk.write_all_at(&[0xff; 4096], spare.start + at).unwrap();
         disk.sync_all().unwrap();
-        let id = it.write_next(&["-p", file]).unwrap();
-        let uuid = it.slots.find(id).unwrap().unwrap().root.unwrap();
-        let partition = it.disk.part(7);
+        let id = installation.write_next(&["-p", file]).unwrap();
+        let uuid = installation.slots.find(id).unwrap().unwrap().root.unwrap();
+        let partition = installation.disk.part(7);
         let root = Mounted::new(partition.node());
         assert!(fs::read_to_string(root.0.path().join("etc/fstab")).unwrap().contains(&uuid));
     }
@@ -145,36 +147,36 @@ fn a_damaged_spare_root_is_made_again() {
 
 #[test]
 fn a_root_that_ext4_cannot_hold_is_refused_while_the_spare_version_is_whole() {
-    let Some(it) = Installation::new() else { return };
-    let spare = it.write_next(&[]).unwrap();
-    let inodes = it.layout.pair.unwrap().root.unwrap().length / 8192;
+    let Some(installation) = Installation::new() else { return };
+    let spare = installation.write_next(&[]).unwrap();
+    let inodes = installation.layout.pair.unwrap().root.unwrap().length / 8192;
     let many: String = (0..inodes).map(|number| format!("{number:08} s 777 0 0 x\n")).collect();
-    fs::write(it.path("many"), many).unwrap();
-    xattr::set(it.next.0.path().join("etc"), "trusted.large", &[7; 5000]).unwrap();
+    fs::write(installation.path("many"), many).unwrap();
+    xattr::set(installation.next.0.path().join("etc"), "trusted.large", &[7; 5000]).unwrap();
     for (options, why) in [
-        (&["-no-xattrs", "-pf", it.path("many").to_str().unwrap()][..], "install a larger disk"),
+        (&["-no-xattrs", "-pf", installation.path("many").to_str().unwrap()][..], "install a larger disk"),
         (&["-xattrs"], "/etc has more extended attributes"),
     ] {
-        let error = it.write_next(options).unwrap_err();
+        let error = installation.write_next(options).unwrap_err();
         assert!(error.is::<Unfit>() && error.to_string().contains(why), "{error}");
-        assert_eq!(it.slots.state().unwrap().spare_release, Some(spare));
+        assert_eq!(installation.slots.state().unwrap().spare_release, Some(spare));
     }
 }
 
 #[test]
 fn a_spare_root_with_the_only_copy_of_a_users_file_is_not_overwritten() {
-    let Some(it) = Installation::new() else { return };
-    let spare = it.write_next(&["-p", "home d 755 0 0"]).unwrap();
-    let partition = it.disk.part(7);
+    let Some(installation) = Installation::new() else { return };
+    let spare = installation.write_next(&["-p", "home d 755 0 0"]).unwrap();
+    let partition = installation.disk.part(7);
     let in_home = |name: &str, change: &dyn Fn(PathBuf) -> std::io::Result<()>| {
         change(Mounted::writable(partition.node()).0.path().join("home").join(name)).unwrap();
     };
     in_home(".bash_history", &|path| fs::write(path, "ls"));
     in_home("thesis.tex", &|path| fs::write(path, "years of work"));
 
-    let error = it.write_next(&[]).unwrap_err();
+    let error = installation.write_next(&[]).unwrap_err();
     assert!(error.is::<Unfit>() && error.to_string().contains("/home/thesis.tex"), "{error}");
-    assert_eq!(it.slots.state().unwrap().spare_release, Some(spare));
+    assert_eq!(installation.slots.state().unwrap().spare_release, Some(spare));
     in_home("thesis.tex", &fs::remove_file);
-    it.write_next(&[]).unwrap();
+    installation.write_next(&[]).unwrap();
 }

@@ -1,4 +1,4 @@
-//! A disk with room for two versions: writes the next one beside the one that starts.
+//! Manages a disk with two slots (A/B): writes the next version beside the one that boots.
 //!
 //! A *slot* is a partition for kernel and first stage, and one for the root unless that stays in memory. The
 //! [`State`] says which slot starts. The partition table and the chosen slot are never written, and the state names a
@@ -25,7 +25,7 @@ use model::kernel_cmdline::installed::kept_words;
 use model::paths::LOADER;
 use serde::{Deserialize, Serialize};
 
-use self::own_files::Staying;
+use self::own_files::RetainedRoot;
 pub use self::state::{Slot, SpareStart, State};
 use super::check::{Installed, ext_on};
 use super::device::{self, Disk};
@@ -296,12 +296,12 @@ impl Slots {
     /// Refuses to overwrite the root on `partition` if it has files of people. The root number `in_use` stays.
     fn refuse_loss(&self, partition: &Path, in_use: usize, mount_point: &Path) -> anyhow::Result<()> {
         if self.holds(Path::new("/")) {
-            return own_files::refuse_loss(partition, &Staying::Running, mount_point);
+            return own_files::refuse_loss(partition, &RetainedRoot::Running, mount_point);
         }
         let place = self.roots().nth(in_use);
         let other = partitions::known(&self.disk).into_iter().find(|part| Some(part.place) == place);
         let other = other.context("the kernel does not know the partition of the root")?;
-        own_files::refuse_loss(partition, &Staying::On(&other.path), mount_point)
+        own_files::refuse_loss(partition, &RetainedRoot::On(&other.path), mount_point)
     }
 
     /// Returns the system in each root: by the release of its slot if the `store` has that, else as `state` records it.

@@ -13,7 +13,7 @@ struct Filled {
     root: Mounted,
     _store: Mounted,
     disk: Loop,
-    material: Material,
+    fixture: Fixture,
     prepared: Prepared,
     finish: Step,
 }
@@ -42,12 +42,12 @@ impl Filled {
     }
 
     fn on(disk: Loop) -> Self {
-        Self::of(disk, Material::new())
+        Self::of(disk, Fixture::new())
     }
 
-    fn of(disk: Loop, material: Material) -> Self {
-        let request = material.request(&disk.path);
-        let answer = material.directory.path().join("answer");
+    fn of(disk: Loop, fixture: Fixture) -> Self {
+        let request = fixture.request(&disk.path);
+        let answer = fixture.directory.path().join("answer");
         prepare(&request, &answer, 1 << 20).run(&quiet).unwrap();
         let prepared = prepared(&answer);
         let store = Mounted::writable(&part(&disk, 3));
@@ -64,11 +64,11 @@ impl Filled {
             store: store.0.path().into(),
             root: Some(root.0.path().into()),
         };
-        Self { root, _store: store, disk, material, prepared, finish }
+        Self { root, _store: store, disk, fixture, prepared, finish }
     }
 
     fn installed(&self) -> Option<Installed> {
-        installed(&self.disk.node().parse().unwrap(), &self.material.release, &[]).unwrap()
+        installed(&self.disk.node().parse().unwrap(), &self.fixture.release, &[]).unwrap()
     }
 
     /// Writes to the disk below its filesystems.
@@ -82,16 +82,16 @@ impl Filled {
 #[test]
 fn a_disk_is_filled_between_two_steps_and_bootable_after_the_second() {
     let Some(disk) = Loop::with(1024, &["--partscan"]) else { return };
-    let material = Material::new();
-    let request = material.request(&disk.path);
-    let answer = material.directory.path().join("answer");
+    let fixture = Fixture::new();
+    let request = fixture.request(&disk.path);
+    let answer = fixture.directory.path().join("answer");
     let error = prepare(&request, &answer, 2 << 30).run(&quiet).unwrap_err();
     assert!(error.is::<TooSmall>() && disk.is_zero(), "{error}");
 
     // After a power cut between the steps the disk is not bootable, and may be prepared again.
     prepare(&request, &answer, 1 << 20).run(&quiet).unwrap();
     let name: DiskName = request.disk.parse().unwrap();
-    assert_eq!(installed(&name, &material.release, &[]).unwrap(), None);
+    assert_eq!(installed(&name, &fixture.release, &[]).unwrap(), None);
     let mut head = vec![0; 1 << 10];
     disk.file.as_file().read_exact_at(&mut head, 0).unwrap();
     assert!(head.iter().all(|byte| *byte == 0), "no table yet");
@@ -141,19 +141,19 @@ fn the_second_step_continues_wherever_another_was_killed() {
 #[test]
 fn another_release_replaces_the_root_and_keeps_the_store() {
     let Some(disk) = Loop::with(1024, &["--partscan"]) else { return };
-    let old = Material::new();
+    let old = Fixture::new();
     fs::remove_file(old.directory.path().join("grub").join(crate::disk::loader::SELECT)).unwrap();
     let filled = Filled::of(disk, old);
     filled.finish.run(&quiet).unwrap();
     let Filled { root, _store: store, disk, prepared: first, .. } = filled;
-    let material = Material::new();
+    let fixture = Fixture::new();
     fs::write(store.0.path().join(crate::disk::KEY_FILE), "the node's").unwrap();
     drop((root, store));
-    let mut request = material.request(&disk.path);
-    let answer = material.directory.path().join("answer");
+    let mut request = fixture.request(&disk.path);
+    let answer = fixture.directory.path().join("answer");
     let refused = prepare(&request, &answer, 1 << 20).run(&quiet).unwrap_err();
     assert_matches!(refused.downcast_ref(), Some(DiskError::NotEmpty { .. }), "{refused}");
-    let release = format!("holds an installation of the release {}", &material.release[..16]);
+    let release = format!("holds an installation of the release {}", &fixture.release[..16]);
     assert!(refused.to_string().contains(&release), "{refused}");
     for wipe in [true, false] {
         request.wipe = wipe;
@@ -161,7 +161,7 @@ fn another_release_replaces_the_root_and_keeps_the_store() {
         let second = prepared(&answer);
         assert!(second.store() == first.store() && second.root() != first.root());
         assert!(first.layout.pair.is_none() && second.layout.pair.is_some());
-        assert_eq!(installed(&request.disk.parse().unwrap(), &material.release, &[]).unwrap(), None);
+        assert_eq!(installed(&request.disk.parse().unwrap(), &fixture.release, &[]).unwrap(), None);
         let store = Mounted::new(&part(&disk, 3));
         assert_eq!(fs::read(store.0.path().join(crate::disk::KEY_FILE)).unwrap(), b"the node's");
     }

@@ -41,7 +41,7 @@ fn gpt(disk: &File, size: u64, block: u64, header: u64) -> io::Result<Vec<Extent
     let fields =
         || Some((u64_at(&header, 72)?.checked_mul(block)?, u32_at(&header, 80)?, u32_at(&header, 84)?));
     let Some((at, count, entry @ 128..)) =
-        fields().filter(|it| header.starts_with(b"EFI PART") && it.0 < size)
+        fields().filter(|fields| header.starts_with(b"EFI PART") && fields.0 < size)
     else {
         return Ok(Vec::new());
     };

@@ -68,7 +68,9 @@ impl Hardware {
             ("processors", self.processors.text()),
             ("memory", self.memory.text()),
         ];
-        lines.extend(self.memory.modules.iter().map(|it| (MODULE, join(": ", &[&it.slot, &it.text()]))));
+        lines.extend(
+            self.memory.modules.iter().map(|module| (MODULE, join(": ", &[&module.slot, &module.text()]))),
+        );
         for label in ["gpu", "accelerator", "display", "network", "storage"] {
             let cards = self.cards.iter().filter(|card| card.kind == label);
             lines.extend(cards.map(|card| (label, card.text(&self.ports))));

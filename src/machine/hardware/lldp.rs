@@ -57,7 +57,7 @@ struct Announcement {
     sender: [String; 2],
     switch: String,
     port: String,
-    /// Those that are enabled; 0 if it names none.
+    /// The sender's enabled system capabilities; 0 if it names none.
     capabilities: u16,
     lifetime: Duration,
 }
@@ -209,7 +209,8 @@ mod tests {
     #[test]
     fn names_are_preferred_to_addresses() {
         let parse = |rest: &[u8]| {
-            Announcement::parse(&[START, rest].concat()).map(|it| format!("{} {}", it.switch, it.port))
+            Announcement::parse(&[START, rest].concat())
+                .map(|sender| format!("{} {}", sender.switch, sender.port))
         };
         assert_eq!(parse(NAMED).unwrap(), "sw1 Eth7");
         assert_eq!(

@@ -21,7 +21,11 @@ const VENDORS: [(&str, &str); 7] = [
 
 /// Lists the cards in `directory`, without bridges, the rest of the chipset, and virtual functions.
 pub(super) fn cards(directory: &Path) -> Vec<Card> {
-    entries(directory).iter().filter(|it| !it.join("physfn").exists()).filter_map(|it| card(it)).collect()
+    entries(directory)
+        .iter()
+        .filter(|device| !device.join("physfn").exists())
+        .filter_map(|device| card(device))
+        .collect()
 }
 
 fn card(sys: &Path) -> Option<Card> {

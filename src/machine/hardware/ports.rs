@@ -57,7 +57,7 @@ pub(super) fn infiniband(directory: &Path) -> Vec<Port> {
             }
             let is_up = text(&port, "phys_state").ends_with("LinkUp");
             // `100 Gb/sec (4X EDR)`
-            let gbit = text(&port, "rate").split([' ', '.']).next().and_then(|it| it.parse::<u32>().ok());
+            let gbit = text(&port, "rate").split([' ', '.']).next().and_then(|rate| rate.parse::<u32>().ok());
             ports.push(Port {
                 name: format!("{}/{}", file_name(adapter), file_name(&port)),
                 card: addresses(adapter).pop().unwrap_or_default(),

@@ -67,7 +67,8 @@ impl<'a> Structure<'a> {
             _ => "",
         };
         // The configured speed, else the highest.
-        let speed = [0x20, 0x15].into_iter().map(|at| self.number(at, 2)).find(|it| (1..0xffff).contains(it));
+        let speed =
+            [0x20, 0x15].into_iter().map(|at| self.number(at, 2)).find(|speed| (1..0xffff).contains(speed));
         Some((self.string(0x11), Module { slot: self.string(0x10), size, kind: kind.to_owned(), speed }))
     }
 }

@@ -1,4 +1,4 @@
-//! Requests between members and machines that are no members yet, over plain HTTP. All of them block.
+//! Blocking requests over plain HTTP between members and machines that are not members yet.
 
 use std::net::SocketAddr;
 use std::time::Duration;

@@ -197,7 +197,8 @@ fn the_template_and_the_derivations_are_frozen() {
 fn the_booted_system_cannot_get_the_secret_from_the_tpm() {
     let board = Board::new();
     let policy = *POLICY.parse::<Hash>().unwrap().as_bytes();
-    let with_session = |swtpm: &Swtpm| swtpm.tpm().in_session(|tpm, it| tpm.hmac_with(&policy, it, b"text"));
+    let with_session =
+        |swtpm: &Swtpm| swtpm.tpm().in_session(|tpm, session| tpm.hmac_with(&policy, session, b"text"));
     let on_disk = |state: &Path, _: &Path| drop(NodeKey::load_or_create(&state.join(KEY_FILE)).unwrap());
     for has_disk in [false, true] {
         let swtpm = board.power_on(1);

@@ -325,7 +325,7 @@ pub(super) fn add_subnet_route(link: LinkIndex, address: Ipv4Net) -> Result<(), 
 
 /// Where the kernel sends a packet.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) enum Routed {
+pub(super) enum RouteLookup {
     Through(LinkIndex),
     /// The destination is an address of this computer.
     Local,
@@ -333,7 +333,7 @@ pub(super) enum Routed {
 }
 
 /// Asks the kernel how it would route a packet, with all its rules and tables, as `ip route get` does.
-pub(super) fn route_to(to: IpAddr, from: IpAddr) -> Result<Routed, NetlinkError> {
+pub(super) fn route_to(to: IpAddr, from: IpAddr) -> Result<RouteLookup, NetlinkError> {
     let mut message = RouteMessage::default();
     message.header.address_family = family(to);
     message.header.destination_prefix_length = IpNet::from(to).prefix_len();
@@ -341,17 +341,17 @@ pub(super) fn route_to(to: IpAddr, from: IpAddr) -> Result<Routed, NetlinkError>
     message.attributes = vec![RouteAttribute::Destination(to.into()), RouteAttribute::Source(from.into())];
     let route = match ask(NETLINK_ROUTE, "find the route", RouteNetlinkMessage::GetRoute(message), 0) {
         Ok(Some(RouteNetlinkMessage::NewRoute(route))) => route,
-        Ok(_) | Err(NetlinkError::Refused { .. }) => return Ok(Routed::Nowhere),
+        Ok(_) | Err(NetlinkError::Refused { .. }) => return Ok(RouteLookup::Nowhere),
         Err(error) => return Err(error),
     };
     if route.header.kind == RouteType::Local {
-        return Ok(Routed::Local);
+        return Ok(RouteLookup::Local);
     }
     let interface = route.attributes.into_iter().find_map(|attribute| match attribute {
         RouteAttribute::Oif(index) => Some(LinkIndex(index)),
         _ => None,
     });
-    Ok(interface.map_or(Routed::Nowhere, Routed::Through))
+    Ok(interface.map_or(RouteLookup::Nowhere, RouteLookup::Through))
 }
 
 /// Removes a route.

@@ -9,11 +9,11 @@ use config::network::observed::Observed;
 /// A NIC.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Port {
-    /// Its name: `eth1`.
+    /// The NIC's name: `eth1`.
     pub(crate) name: String,
-    /// Its parent devices, by kernel name: `0000:3b:00.1`.
+    /// The NIC's parent devices, by kernel name: `0000:3b:00.1`.
     places: Vec<String>,
-    /// Its permanent MAC address, even while it is in a bond.
+    /// The NIC's permanent MAC address, even while it is in a bond.
     mac: String,
 }
 

@@ -10,7 +10,7 @@ use config::network::observed::Seen;
 use config::network::serving::{Comparison, Needs, Path, compare, conflict};
 use ipnet::IpNet;
 
-use crate::network::netlink::{self, LinkIndex, NetlinkError, Routed};
+use crate::network::netlink::{self, LinkIndex, NetlinkError, RouteLookup};
 use crate::network::observe::observe;
 use crate::network::{ipv6, step};
 
@@ -45,9 +45,9 @@ pub fn check(
     let mut paths = Vec::new();
     for &to in machines {
         match netlink::route_to(to, needs.address.addr())? {
-            Routed::Through(link) => paths.push(Path { to, interface: Some(link.0) }),
-            Routed::Nowhere => paths.push(Path { to, interface: None }),
-            Routed::Local => {}
+            RouteLookup::Through(link) => paths.push(Path { to, interface: Some(link.0) }),
+            RouteLookup::Nowhere => paths.push(Path { to, interface: None }),
+            RouteLookup::Local => {}
         }
     }
     let found = compare(needs, &observed, &paths);

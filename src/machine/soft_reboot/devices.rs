@@ -25,7 +25,7 @@ const ARRAY_NAMES: &str = "run/mdadm/map";
 pub struct Records(Vec<(PathBuf, Vec<u8>)>);
 
 impl Records {
-    /// Reads them from the system at `root`, whose processes have ended.
+    /// Reads the records from the system at `root`, whose processes have ended.
     pub fn read(root: &Path) -> Self {
         let mut paths = vec![root.join(ARRAY_NAMES)];
         for device in active(root) {
@@ -35,7 +35,7 @@ impl Records {
         Self(paths.into_iter().filter_map(|path| fs::read(&path).ok().map(|text| (path, text))).collect())
     }
 
-    /// Writes them into the new `/run`.
+    /// Writes the records into the new `/run`.
     ///
     /// # Errors
     /// If a file cannot be written.

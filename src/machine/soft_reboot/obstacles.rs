@@ -73,7 +73,7 @@ pub struct Blobs {
 }
 
 impl Blobs {
-    /// Finds them in `store`.
+    /// Finds the blobs of both releases in `store`.
     ///
     /// # Errors
     /// If one is not complete there.

@@ -66,7 +66,7 @@ pub(super) struct Lookup {
     pub(super) optional: BTreeSet<String>,
 }
 
-/// What the system has said.
+/// What the system has reported.
 #[derive(Debug, Default)]
 struct Answer {
     /// Where the system disagrees: the field, and the reason with its remedy.
@@ -212,7 +212,7 @@ impl Inquiry {
         for entry in &self.open {
             match entry {
                 (_, Some(answer)) => {
-                    broken.extend(answer.missing.iter().map(|it| (it.clone(), self.reports())));
+                    broken.extend(answer.missing.iter().map(|account| (account.clone(), self.reports())));
                 }
                 (Question::Directory(database, lookup), None) => {
                     broken

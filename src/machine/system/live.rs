@@ -60,7 +60,7 @@ const TIMEOUT: Duration = Duration::from_secs(90);
 struct Units {
     /// The units that are enabled, or have a text.
     on: BTreeSet<String>,
-    /// Those that are disabled or masked.
+    /// The units that are disabled or masked.
     off: BTreeSet<String>,
     /// The unit that restarts when a file changes, by the file's path.
     restarts: BTreeMap<String, String>,
@@ -298,7 +298,7 @@ mod tests {
         actions
             .iter()
             .filter(|action| **action != Action::Reload)
-            .map(|it| format!("{it:?}").replace('"', ""))
+            .map(|action| format!("{action:?}").replace('"', ""))
             .collect()
     }
 

@@ -1,4 +1,4 @@
-//! Records each change of a running system before it is made.
+//! A write-ahead log: records each change of a running system before it is made.
 //!
 //! A node may hand over between writing a file and restarting its service. Its successor finds the file as it should be,
 //! and learns from these notes that it has changed.

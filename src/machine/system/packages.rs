@@ -70,8 +70,10 @@ pub async fn install(
 pub fn forget_failures(state: &Path) -> bool {
     let records = std::fs::read_dir(state).into_iter().flatten().flatten().map(|entry| entry.path());
     let has_failed = |path: &std::path::PathBuf| {
-        let record =
-            path.extension().filter(|it| *it == "done").and_then(|_| std::fs::read_to_string(path).ok());
+        let record = path
+            .extension()
+            .filter(|extension| *extension == "done")
+            .and_then(|_| std::fs::read_to_string(path).ok());
         record.is_some_and(|text| {
             text.split_once('\n').is_some_and(|(_, result)| !["", RUNNING].contains(&result))
         })

@@ -117,7 +117,7 @@ pub(super) struct SettledHosts {
 /// A line-edited file as the root has it.
 struct Source {
     found: String,
-    /// Its text without the lines of the configuration.
+    /// The file's text without the lines of the configuration.
     before: String,
     owner: Owner,
 }

@@ -316,7 +316,11 @@ fn a_link_in_the_directory_of_a_service_redirects_no_file_and_no_mount() {
 
     let text = text.replace("one", "two") + "all.mounts.'/srv/app/conf/data'.what = 'server:/data'\n";
     let problems = apply_to(&root, &system(&text)).problems;
-    assert_eq!(problems.iter().filter(|it| it.contains("`conf` is a link")).count(), 2, "{problems:?}");
+    assert_eq!(
+        problems.iter().filter(|problem| problem.contains("`conf` is a link")).count(),
+        2,
+        "{problems:?}"
+    );
     assert_eq!(fs::read_dir(&trap).unwrap().count(), 0);
     assert!(!fs::read_to_string(root.path().join("etc/fstab")).unwrap_or_default().contains("server"));
 }
@@ -337,7 +341,9 @@ fn a_user_who_creates_a_path_first_does_not_get_the_file() {
                 '/srv/app/kept'.text = 'x'\n'/srv/app/program' = {text = 'x', owner = 'root'}\n";
     for _ in 0..2 {
         apply_to(&root, &system(text));
-        let owner = |path: &str| fs::metadata(at(path)).map(|it| (it.uid(), it.mode() & 0o7777)).unwrap();
+        let owner = |path: &str| {
+            fs::metadata(at(path)).map(|metadata| (metadata.uid(), metadata.mode() & 0o7777)).unwrap()
+        };
         let owners = ["var/tmp/file", "var/tmp/own/file", "srv/app/kept", "srv/app/program"].map(owner);
         assert_eq!(owners, [(0, 0o644), (0, 0o644), (990, 0o640), (0, 0o755)]);
     }
@@ -351,7 +357,7 @@ fn a_huge_file_of_a_user_holds_up_only_its_own_path() {
     for motd in ["one", "two"] {
         let text = format!("[all.files]\n'/var/tmp/file'.text = 'x'\n'/etc/motd'.text = '{motd}'\n");
         let problems = apply_to(&root, &system(&text)).problems;
-        assert!(problems.iter().any(|it| it.contains("too large")), "{problems:?}");
+        assert!(problems.iter().any(|problem| problem.contains("too large")), "{problems:?}");
         assert_eq!(fs::read_to_string(root.path().join("etc/motd")).unwrap(), motd);
     }
 }

@@ -28,10 +28,10 @@ const MASK_TARGET: &str = "/dev/null";
 const MAX_ALSO: usize = 64;
 
 /// A unit that has a file.
-struct Found {
-    /// Its own name, if the configuration uses an alias.
+struct UnitFile {
+    /// The unit's own name, if the configuration uses an alias.
     name: String,
-    /// Its file, or that of its template.
+    /// The unit's file, or that of its template.
     path: String,
     install: Install,
     /// The link with which the image masks it.
@@ -139,7 +139,7 @@ fn enable(plan: &mut Planner<'_>, name: &str, must: bool) {
 }
 
 /// Plans one link to a unit; `link` is relative to the directory of units.
-fn create_link(plan: &mut Planner<'_>, link: &str, unit: &Found) {
+fn create_link(plan: &mut Planner<'_>, link: &str, unit: &UnitFile) {
     // The default instance of a template, or an alias, may have an entry that turns it off.
     if plan.system.units.get(file_name(link)).is_some_and(Unit::is_off) {
         return;
@@ -184,7 +184,7 @@ fn disable(plan: &mut Planner<'_>, name: &str) {
 }
 
 /// Returns a unit and those that its `Also=` names, except masked ones and those with a state of their own.
-fn with_also(plan: &Planner<'_>, unit: Found) -> Vec<Found> {
+fn with_also(plan: &Planner<'_>, unit: UnitFile) -> Vec<UnitFile> {
     let mut units = vec![unit];
     let mut done = 0;
     while let Some(unit) = units.get(done).filter(|_| done < MAX_ALSO) {
@@ -192,7 +192,7 @@ fn with_also(plan: &Planner<'_>, unit: Found) -> Vec<Found> {
         for name in unit.install.also(&unit.name, &plan.system.name) {
             let has_state = plan.system.units.get(&name).is_some_and(|unit| unit.state.is_some());
             let is_new =
-                |also: &Found| also.mask.is_none() && units.iter().all(|unit| unit.name != also.name);
+                |also: &UnitFile| also.mask.is_none() && units.iter().all(|unit| unit.name != also.name);
             let also = find(plan, &name).filter(|also| !has_state && is_new(also));
             units.extend(also);
         }
@@ -201,7 +201,7 @@ fn with_also(plan: &Planner<'_>, unit: Found) -> Vec<Found> {
 }
 
 /// Finds the file of a unit, in the configuration or in the image.
-fn find(plan: &Planner<'_>, name: &str) -> Option<Found> {
+fn find(plan: &Planner<'_>, name: &str) -> Option<UnitFile> {
     let mut mask = None;
     // `getty@tty1.service` is made from `getty@.service`.
     let files = [Some(name.to_owned()), Name::of(name).template()];
@@ -226,7 +226,7 @@ fn find(plan: &Planner<'_>, name: &str) -> Option<Found> {
     let mut install = Install::default();
     install.read(&text);
     drop_ins(plan, &name).iter().filter_map(|path| plan.content(path)).for_each(|text| install.read(&text));
-    Some(Found { name, path, install, mask })
+    Some(UnitFile { name, path, install, mask })
 }
 
 /// Returns the paths of a unit's drop-ins, in the order in which they apply.

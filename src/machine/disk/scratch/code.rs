@@ -12,7 +12,7 @@ use config::configuration::layer::scratch::CODE_DIGITS;
 use super::label::SECTOR;
 use crate::disk::layout::Extent;
 use crate::disk::probe::{self, ENDS, MARK_AT, read};
-use crate::disk::signature::{Ends, Weight};
+use crate::disk::signature::{Confidence, Ends};
 use crate::disk::tables;
 
 /// Bytes at the start and at the end that the short code covers.
@@ -24,7 +24,7 @@ const SHORT_TAIL: u64 = ENDS / 2;
 pub(super) struct Code {
     /// The word for `erase`.
     pub(super) valid: String,
-    /// Codes that stand for a part of the content. An entry that lists one is told why it has no effect.
+    /// Codes that stand for a part of the content. An entry that lists one gets a message why it has no effect.
     pub(super) partial: Vec<String>,
 }
 
@@ -74,10 +74,9 @@ pub(super) fn of_data(disk: &File, shape: Shape<'_>) -> io::Result<Code> {
     for place in [&Extent { start: 0, length: size }].into_iter().chain(partitions) {
         let ends = without_label(probe::ends(disk, *place)?, *place);
         is_short_enough &= place.start + ENDS <= SHORT_HEAD
-            && ends
-                .signatures()
-                .iter()
-                .all(|it| it.weight == Weight::Hint || is_covered(place.start + it.at));
+            && ends.signatures().iter().all(|signature| {
+                signature.confidence == Confidence::Hint || is_covered(place.start + signature.at)
+            });
         long = digest(&[long.as_bytes(), &place.start.to_le_bytes(), &ends.head, &ends.tail]);
     }
     Ok(if is_short_enough { short.into() } else { Code { valid: long, partial: vec![short] } })

@@ -15,7 +15,7 @@ use super::label::{CHUNK, GUARD, Label, NAME, SECTOR};
 use crate::disk::gpt::{self, Table};
 use crate::disk::layout::Extent;
 use crate::disk::probe::{self, ENDS, MARK_AT, is_zero, read};
-use crate::disk::signature::{self, BLOCK, Ends, Found, Weight};
+use crate::disk::signature::{self, BLOCK, Confidence, Ends, Signature};
 
 /// Offset in ext4 and XFS before which no file has data: superblock, group descriptors, roots of trees.
 const FILES: u64 = 20 << 10;
@@ -81,8 +81,8 @@ impl Content {
             if !label.is_ready {
                 // An attempt has ended before it wrote its table. The partition of an earlier one can still be used.
                 let earlier = table.iter().flat_map(|table| &table.partitions).find(|part| part.start < size);
-                let place =
-                    earlier.map(|it| Extent { start: it.start, length: it.length.min(size - it.start) });
+                let place = earlier
+                    .map(|part| Extent { start: part.start, length: part.length.min(size - part.start) });
                 return Ok(match place.map(|place| probe::container(disk, place)).transpose()?.flatten() {
                     Some(what) => Self::Foreign { what, code: code::of_data(disk, shape)? },
                     None => Self::Scratch { code: label.code().into(), label, change: None },
@@ -133,23 +133,27 @@ fn compare(label: &Label, whole: &Ends, partition: &Ends, block: u64) -> (Option
     if is_guard_used || label.index == 0 && unused.is_none() && (label.is_ready || !found.is_empty()) {
         return (Some(LayoutChange::Reformatted), Vec::new());
     }
-    let others = || found.iter().filter(|it| it.what != own);
+    let others = || found.iter().filter(|signature| signature.what != own);
     let after_label = whole.head.get(MARK_AT as usize + SECTOR..ENDS as usize);
     let before_table = last(&whole.tail, ENDS).get(..(ENDS - gpt::tail(block)) as usize);
     let mut unused = unused.into_iter().flatten().chain(after_label).chain(before_table);
-    let added = others().find(|it| it.is_certain(files)).map(|it| it.what);
+    let added = others().find(|signature| signature.is_certain(files)).map(|signature| signature.what);
     if let Some(what) = added.or_else(|| (!unused.all(is_zero)).then_some(UNKNOWN)) {
         return (Some(LayoutChange::Added(what)), Vec::new());
     }
     // `mkfs` does not see these, so their signatures can be older than the filesystem.
     let around = [whole].into_iter().chain(stripe.as_ref().map(|_| partition));
-    let around = around.flat_map(|ends| ends.signatures().into_iter().map(move |it| (ends, it)));
+    let around =
+        around.flat_map(|ends| ends.signatures().into_iter().map(move |signature| (ends, signature)));
     // The table is in the first MiB of the disk, and the guard in that of the partition.
-    let around = around.filter(|(_, it)| it.at >= ENDS);
-    let possible: Vec<(&Ends, Found)> =
-        others().map(|it| (volume, *it)).chain(around).filter(|(_, it)| it.weight != Weight::Hint).collect();
-    let evidence = possible.iter().flat_map(|(ends, it)| ends.block(it.at)).copied().collect();
-    (possible.first().map(|(_, it)| LayoutChange::Possible(it.what)), evidence)
+    let around = around.filter(|(_, signature)| signature.at >= ENDS);
+    let possible: Vec<(&Ends, Signature)> = others()
+        .map(|signature| (volume, *signature))
+        .chain(around)
+        .filter(|(_, signature)| signature.confidence != Confidence::Hint)
+        .collect();
+    let evidence = possible.iter().flat_map(|(ends, signature)| ends.block(signature.at)).copied().collect();
+    (possible.first().map(|(_, signature)| LayoutChange::Possible(signature.what)), evidence)
 }
 
 /// Returns the ends of a stripe as far as they are in this `partition`: the first chunk, the last one, or none.
@@ -174,7 +178,8 @@ fn unused_in_superblock<'a>(label: &Label, volume: &'a [u8]) -> Option<Vec<&'a [
         }
         Kind::Swap => {
             // The signature ends the first page.
-            let is_signature = |at: &usize| volume.get(*at..).is_some_and(|it| it.starts_with(b"SWAPSPACE2"));
+            let is_signature =
+                |at: &usize| volume.get(*at..).is_some_and(|rest| rest.starts_with(b"SWAPSPACE2"));
             let end = [4, 16, 64].into_iter().map(|kib| (kib << 10) - 10).find(is_signature)?;
             (label.swap.is_none() || label.swap == parse_swap_uuid(volume))
                 .then_some(vec![volume.get(..SWAP_VERSION)?, volume.get(SWAP_NAME..end)?])

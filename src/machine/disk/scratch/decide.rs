@@ -221,8 +221,9 @@ impl<'a> Facts<'a> {
     fn is_spent(&self, disk: &Disk) -> bool {
         label(disk).filter(|label| label.fabric == self.fabric).is_some_and(|label| {
             let is_wanted = self.entries.get(&label.entry).is_some_and(|entry| entry.keep);
-            let is_kept = self.siblings(label).any(|it| it.keep) || is_wanted && label.kind != Kind::Swap;
-            self.siblings(label).any(|it| !it.is_ready) || !is_kept && label.boot != self.boot
+            let is_kept =
+                self.siblings(label).any(|sibling| sibling.keep) || is_wanted && label.kind != Kind::Swap;
+            self.siblings(label).any(|sibling| !sibling.is_ready) || !is_kept && label.boot != self.boot
         })
     }
 
@@ -297,7 +298,7 @@ impl<'a> Facts<'a> {
         }
         let is_named = matches!(entry.disks, Some(Disks::Named(_)));
         let unused: Vec<_> =
-            others.iter().filter(|it| is_named || it.1.obstacle.is_none()).copied().collect();
+            others.iter().filter(|other| is_named || other.1.obstacle.is_none()).copied().collect();
         let change = format!("or give up its files with {erase}");
         match entry.count.map(|count| usize::from(count.get())) {
             Some(count) if count == own.len() => {}
@@ -334,8 +335,9 @@ impl<'a> Facts<'a> {
                 false => Decision::refusal(reasons(&left).join("; ")),
             };
         };
-        let former =
-            |disk: &Disk| label(disk).filter(|it| it.entry == name && it.fabric == self.fabric).cloned();
+        let former = |disk: &Disk| {
+            label(disk).filter(|label| label.entry == name && label.fabric == self.fabric).cloned()
+        };
         let missing = usable.iter().filter_map(|(_, disk)| former(disk)).find_map(|label| {
             let found = self.siblings(&label).count();
             (label.is_ready && found < label.count && usable.len() < label.count)

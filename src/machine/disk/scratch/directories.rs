@@ -51,7 +51,7 @@ pub(super) struct Directory<'a> {
 
 /// A directory whose files are on a disk, whether the configuration still lists it or not.
 pub(super) struct Stored {
-    /// Where it is bound, or was.
+    /// Where the directory is bound, or was.
     path: PathBuf,
     files: PathBuf,
 }

@@ -40,7 +40,9 @@ pub(crate) fn lacks((program, package): (&str, &str)) -> String {
 
 /// Checks that this system can set up an entry, before anything is erased for it. Loads its modules.
 pub(super) fn check(kind: Kind, is_striped: bool, is_new: bool) -> anyhow::Result<()> {
-    if let Some(missing) = programs(kind, is_striped, !is_new).into_iter().find(|it| find(it.0).is_none()) {
+    if let Some(missing) =
+        programs(kind, is_striped, !is_new).into_iter().find(|program| find(program.0).is_none())
+    {
         bail!("{}", lacks(missing));
     }
     let has = |table: &str, word: &str| {

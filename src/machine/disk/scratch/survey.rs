@@ -22,7 +22,7 @@ use crate::disk::partitions;
 pub(super) const STRIPE: &str = "bootfabric-scratch-";
 /// Smallest disk that is used, in bytes.
 const MIN_SIZE: u64 = 16 << 20;
-/// Prefixes of the kernel's names for SCSI, SATA, SAS and virtual disks. Flash NICs and persistent memory have others.
+/// Prefixes of the kernel's names for SCSI, SATA, SAS and virtual disks. Flash cards and persistent memory have others.
 const ORDINARY: [&str; 3] = ["sd", "vd", "xvd"];
 /// How often a disk must be found claimed, and the pause in between. Another survey claims it for an instant too.
 const CLAIM_TRIES: usize = 3;
@@ -32,14 +32,14 @@ const CLAIM_PAUSE: Duration = Duration::from_millis(20);
 #[derive(Debug, Clone)]
 pub(super) struct Disk {
     pub(super) path: PathBuf,
-    /// Its serial numbers and world wide names.
+    /// The disk's serial numbers and world wide names.
     pub(super) serials: Vec<String>,
     /// The PCI addresses on the way to it; the last is that of its controller.
     pub(super) addresses: Vec<String>,
     /// `None` for a disk that no rule matches.
     pub(super) medium: Option<Medium>,
     pub(super) is_removable: bool,
-    /// Its size and its block size in bytes.
+    /// The disk's size and its block size in bytes.
     pub(super) size: u64,
     pub(super) block: u64,
     pub(super) obstacle: Option<Obstacle>,
@@ -132,7 +132,7 @@ fn rows(text: &[u8]) -> Vec<Vec<String>> {
 /// Returns the lines of a table whose first field is `device`, or a link to it.
 fn lines_about(path: &str, device: &Path) -> Vec<Vec<String>> {
     let is_device =
-        |name: &String| name.starts_with("/dev/") && fs::canonicalize(name).is_ok_and(|it| it == device);
+        |name: &String| name.starts_with("/dev/") && fs::canonicalize(name).is_ok_and(|path| path == device);
     table(path).into_iter().filter(|line| line.first().is_some_and(is_device)).collect()
 }
 
@@ -196,7 +196,7 @@ fn is_used(device: &Path) -> bool {
         // btrfs has device numbers of its own.
         || !lines_about("/proc/thread-self/mounts", device).is_empty()
         // The table names only one device of a btrfs.
-        || entries(Path::new("/sys/fs/btrfs")).any(|it| it.join("devices").join(name).exists())
+        || entries(Path::new("/sys/fs/btrfs")).any(|filesystem| filesystem.join("devices").join(name).exists())
         || is_swapping(device)
         || !entries(&sys(device).join("holders")).all(|holder| is_idle_stripe(&holder))
 }
@@ -353,17 +353,17 @@ pub(super) fn paths<'a>(disks: impl Iterator<Item = &'a Disk>) -> String {
 /// A disk, as `bootfabric disks` shows it. Field names are an interface.
 #[derive(Debug, Serialize)]
 pub struct Listed {
-    /// Its device file.
+    /// The disk's device file.
     pub device: PathBuf,
-    /// Its size in bytes.
+    /// The disk's size in bytes.
     pub size: u64,
     /// The narrowest rule that matches it.
     pub rule: Option<&'static str>,
-    /// Its names for `disks`: `serial:NUMBER` and `pci:ADDRESS`.
+    /// The disk's names for `disks`: `serial:NUMBER` and `pci:ADDRESS`.
     pub names: Vec<String>,
-    /// What it holds.
+    /// What the disk holds.
     pub holds: String,
-    /// Why it cannot be erased now.
+    /// Why the disk cannot be erased now.
     pub obstacle: Option<String>,
     /// The entry whose scratch it is.
     pub scratch: Option<String>,
@@ -388,7 +388,8 @@ impl Listed {
             _ => (None, false),
         };
         // Kept scratch is always mounted, so its code could never be seen otherwise.
-        let has_code = disk.obstacle.as_ref().is_none_or(|it| is_unchanged && *it != Obstacle::Claimed);
+        let has_code =
+            disk.obstacle.as_ref().is_none_or(|obstacle| is_unchanged && *obstacle != Obstacle::Claimed);
         Self {
             size: disk.size,
             rule: disk.medium.filter(|_| !disk.is_removable).map(|medium| match medium {

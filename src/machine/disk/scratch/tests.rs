@@ -1,4 +1,4 @@
-//! Attempts on loop devices, with the real programs. Needs root. An attempt sees only the disks of its test.
+//! Sets up scratch on loop devices, with the real programs. Needs root. Each test sees only its own disks.
 
 use std::assert_matches;
 use std::os::unix::fs::{FileExt, PermissionsExt};
@@ -305,9 +305,12 @@ fn no_disk_is_erased_while_fstab_or_crypttab_cannot_be_read() {
     run("mount", &["-t", "tmpfs", "none", "/etc"]);
     for table in ["/etc/fstab", "/etc/crypttab"] {
         fs::create_dir(table).unwrap();
-        let said = machine.attempt("");
-        assert!(said.contains(&format!("may be listed in a file that cannot be read ({table}: ")), "{said}");
-        assert!(said.contains(": repair it)"), "{said}");
+        let reported = machine.attempt("");
+        assert!(
+            reported.contains(&format!("may be listed in a file that cannot be read ({table}: ")),
+            "{reported}"
+        );
+        assert!(reported.contains(": repair it)"), "{reported}");
         fs::remove_dir(table).unwrap();
     }
     assert_eq!(machine.digest(), before);

@@ -78,7 +78,8 @@ fn lock(disks: &[&Disk]) -> anyhow::Result<Vec<File>> {
 
 /// Claims all disks, and checks that they still hold what the decision was based on.
 fn claim(name: &str, disks: &[&Disk]) -> anyhow::Result<Vec<File>> {
-    let holders = disks.iter().filter_map(|disk| partition(disk)).map(|it| survey::sys(&it).join("holders"));
+    let holders =
+        disks.iter().filter_map(|disk| partition(disk)).map(|device| survey::sys(&device).join("holders"));
     let holders = holders.flat_map(fs::read_dir).flatten().flatten();
     let names = holders.filter_map(|holder| fs::read_to_string(holder.path().join("dm/name")).ok());
     let mut stripes: Vec<String> = names.map(|name| name.trim().to_owned()).collect();
@@ -220,7 +221,7 @@ fn start(entry: &Volume, device: &str) -> anyhow::Result<()> {
 /// Whether the files of an entry get their SELinux labels from the policy.
 pub(super) fn needs_labels(entry: &Volume) -> bool {
     let has_context =
-        entry.options.iter().flat_map(|all| all.split(',')).any(|it| it.starts_with("context="));
+        entry.options.iter().flat_map(|all| all.split(',')).any(|option| option.starts_with("context="));
     Path::new(SELINUX).exists() && find("restorecon").is_some() && !has_context
 }
 

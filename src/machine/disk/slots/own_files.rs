@@ -12,7 +12,7 @@ use super::root::in_own_namespace;
 const DIRECTORIES: [&str; 2] = ["home", "srv"];
 
 /// The root that stays.
-pub(super) enum Staying<'a> {
+pub(super) enum RetainedRoot<'a> {
     /// The one that this machine runs from.
     Running,
     /// The one on this partition, which is not mounted.
@@ -22,7 +22,11 @@ pub(super) enum Staying<'a> {
 /// Refuses to overwrite the root on the `partition` if it has a file that the `staying` one lacks.
 ///
 /// What the image or the configuration has made is in both. `directory` is an empty one for mount points.
-pub(super) fn refuse_loss(partition: &Path, staying: &Staying<'_>, directory: &Path) -> anyhow::Result<()> {
+pub(super) fn refuse_loss(
+    partition: &Path,
+    staying: &RetainedRoot<'_>,
+    directory: &Path,
+) -> anyhow::Result<()> {
     let lost = in_own_namespace(|| {
         let none = None::<&str>;
         let old = directory.join("old");
@@ -36,8 +40,8 @@ pub(super) fn refuse_loss(partition: &Path, staying: &Staying<'_>, directory: &P
         }
         match staying {
             // Without what is mounted below it.
-            Staying::Running => mount(Some("/"), &new, none, MsFlags::MS_BIND, none)?,
-            Staying::On(other) => {
+            RetainedRoot::Running => mount(Some("/"), &new, none, MsFlags::MS_BIND, none)?,
+            RetainedRoot::On(other) => {
                 mount(Some(*other), &new, Some("ext4"), MsFlags::MS_RDONLY, Some("noload"))?;
             }
         }

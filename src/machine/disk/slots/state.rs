@@ -1,4 +1,4 @@
-//! Core: which versions a disk has, and which of them starts.
+//! Tracks which versions a disk has, and which of them boots. Does no I/O.
 //!
 //! It is stored as GRUB's environment block (GRUB manual, "The GRUB environment block"), which `select.cfg` reads.
 //! All variables are in the first 512 bytes, so a power cut leaves the old state or the new one.

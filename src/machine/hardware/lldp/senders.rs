@@ -17,7 +17,7 @@ const ROUTER: u16 = 1 << 4;
 struct Sender {
     announcement: Announcement,
     read: Instant,
-    /// Whether a sender of the same kind was heard between its last two frames. A moved cable does not cause that.
+    /// Whether another sender of the same kind sent a frame between this one's last two. A moved cable does not cause that.
     has_rival: bool,
 }
 
@@ -42,11 +42,11 @@ impl Senders {
             self.0.push(Sender { announcement: new, read: now, has_rival });
         }
         if self.0.len() > MAX_SENDERS {
-            self.0.remove(self.0.iter().position(|it| !is_bridge(&it.announcement)).unwrap_or(0));
+            self.0.remove(self.0.iter().position(|sender| !is_bridge(&sender.announcement)).unwrap_or(0));
         }
     }
 
-    /// Forgets the senders that were not heard again in time.
+    /// Forgets the senders whose last announcement has expired.
     pub(super) fn expire(&mut self, now: Instant) {
         self.0.retain(|sender| now.duration_since(sender.read) < sender.announcement.lifetime);
     }
@@ -77,7 +77,7 @@ mod tests {
             };
             senders.add(new, &["own".into()], Instant::now());
         }
-        senders.switch().map_or_default(|it| it.switch.clone())
+        senders.switch().map_or_default(|announcement| announcement.switch.clone())
     }
 
     #[test]

@@ -15,7 +15,7 @@ const SETTINGS: &str = "{ ip -o link | grep -o '[a-z0-9]*[@:].* mtu [0-9]*\\( qd
     ip -4 route show table all; ip -6 route show table all proto boot; ip -4 rule; ip -6 rule; } | \
     sed 's/ *linkdown//' | tr -s ' ' | sed 's/ $//' | sort";
 /// What Kubernetes would add.
-const STRANGERS: &str = "ip link add cni0 up type bridge; ip address add 10.244.0.1/24 dev cni0; \
+const UNMANAGED: &str = "ip link add cni0 up type bridge; ip address add 10.244.0.1/24 dev cni0; \
     ip route add 10.245.0.0/16 dev cni0 proto bird; ip rule add from 10.244.0.1 table 7; ip link add idle type bridge";
 /// Each undoes something of rail N.
 const UNDOINGS: [&str; 10] = [
@@ -88,7 +88,7 @@ proptest! {
             return Ok(());
         }
         let mut state = configure(&rails);
-        shell(STRANGERS);
+        shell(UNMANAGED);
         let configured = shell(SETTINGS);
         prop_assert!(configured.contains("rail1 inet 10.81.0.9/22") && configured.contains("master br0"), "{configured}");
         let mut attempts = Attempts::default();

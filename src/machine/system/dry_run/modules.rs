@@ -53,7 +53,7 @@ impl Modules {
         let paths: Vec<_> = all.chain(own.map(|path| Path::new(&kernel.version).join(path))).collect();
         for path in paths.iter().filter_map(|path| path.to_str()) {
             let is_module =
-                path.ends_with(".ko") || path.rsplit_once('.').is_some_and(|it| it.0.ends_with(".ko"));
+                path.ends_with(".ko") || path.rsplit_once('.').is_some_and(|parts| parts.0.ends_with(".ko"));
             if let (true, Some((version, _)), Some(name)) =
                 (is_module, path.split_once('/'), ModuleName::of_path(path))
             {
@@ -89,7 +89,8 @@ impl Modules {
                 index.aliases.push((alias.to_owned(), ModuleName::new(module)));
             }
         }
-        let has_own = !index.builtin.is_empty() || files.values().flatten().any(|it| *it == kernel.version);
+        let has_own =
+            !index.builtin.is_empty() || files.values().flatten().any(|version| *version == kernel.version);
         SETTINGS.iter().try_for_each(|path| excerpt.add(path, true))?;
         Ok(Self { kernel, index, files, has_own })
     }
@@ -99,7 +100,7 @@ impl Modules {
         let own = ModuleName::new(name);
         let version = &self.kernel.version;
         let mut names = std::iter::once(own.clone()).chain(self.index.matching(name));
-        names.find_map(|name| self.named(&name)).unwrap_or_else(|| match self.files.get(&own).and_then(|it| it.first()) {
+        names.find_map(|name| self.named(&name)).unwrap_or_else(|| match self.files.get(&own).and_then(|versions| versions.first()) {
             Some(other) => Module::NotFound(format!("build it for the kernel {version}, not for {other}")),
             None if self.has_own => Module::Missing,
             None => Module::NotFound(format!(

@@ -83,7 +83,7 @@ fn may_do_without_helper(kind: &str, mount: &Mount) -> bool {
     let host = mount.what.as_deref().unwrap_or_default().split(['/', ',']).find(|part| !part.is_empty());
     let is_address = host.is_some_and(|host| {
         let without_port = host.split_once(':').map_or(host, |(address, _)| address);
-        host.starts_with('[') || [host, without_port].iter().any(|it| it.parse::<IpAddr>().is_ok())
+        host.starts_with('[') || [host, without_port].iter().any(|text| text.parse::<IpAddr>().is_ok())
     });
     let has_any = |options: &[&str]| options.iter().any(|option| mount.has_option(option));
     match kind {

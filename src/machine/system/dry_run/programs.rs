@@ -137,15 +137,17 @@ impl ConfiguredImage<'_> {
                 verdict.doubts.push((path("admin"), lacks("sudo")));
             }
             // These two refuse a login whether or not they exist.
-            let shell =
-                user.shell.as_deref().filter(|it| !it.ends_with("/nologin") && !it.ends_with("/false"));
+            let shell = user
+                .shell
+                .as_deref()
+                .filter(|shell| !shell.ends_with("/nologin") && !shell.ends_with("/false"));
             if let Some(shell) = shell.filter(|shell| self.lacks_program(shell)) {
                 verdict
                     .doubts
                     .push((path("shell"), format!("{name} cannot log in, because {}", lacks(shell))));
             }
             if user.ssh_keys.is_some()
-                && !["sshd", "dropbear", "tinysshd"].iter().any(|it| self.has_program(it))
+                && !["sshd", "dropbear", "tinysshd"].iter().any(|program| self.has_program(program))
             {
                 verdict.notes.push((path("ssh-keys"), lacks("ssh server")));
             }

@@ -97,7 +97,8 @@ pub(super) async fn look_up(database: Database, lookup: &Lookup) -> Answer {
         }
         // sssd may serve the local files too, as it does on Enterprise Linux 8.
         found.retain(|name, line| {
-            !lookup.optional.contains(name) || local.get(name).and_then(|it| id(it)) != id(line)
+            !lookup.optional.contains(name)
+                || local.get(name).and_then(|local_line| id(local_line)) != id(line)
         });
     }
     for (name, (place, why)) in lookup.required.iter().filter(|(name, _)| !found.contains_key(*name)) {

@@ -30,7 +30,7 @@ pub(in crate::system) struct Home {
 }
 
 impl Home {
-    /// Makes it, unless it exists.
+    /// Creates the home directory, unless it exists.
     pub(super) async fn make(&self) -> Answer {
         let table = std::fs::read_to_string(plan::FSTAB).unwrap_or_default();
         let points = table.lines().filter_map(plan::mount_point).filter(|point| is_below(&self.path, point));

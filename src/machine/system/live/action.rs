@@ -1,4 +1,4 @@
-//! The things that a running system has to do after a change, and how each is done.
+//! The actions that a running system needs after a change, and how each is carried out.
 
 use std::collections::BTreeSet;
 use std::fmt;

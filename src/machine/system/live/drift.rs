@@ -23,7 +23,7 @@ type Values = BTreeMap<String, String>;
 pub(super) struct AsApplied(BTreeMap<String, Values>);
 
 #[derive(Debug, Clone, PartialEq, Eq)]
-enum Thing {
+enum KernelSetting {
     Parameter { name: String, value: String },
     Module(String),
     Mount(String),
@@ -34,7 +34,7 @@ enum Thing {
 #[derive(Debug, Clone)]
 struct Entry {
     name: String,
-    thing: Thing,
+    setting: KernelSetting,
     action: Action,
 }
 
@@ -89,19 +89,19 @@ fn entries(system: &System) -> Vec<Entry> {
     let actions: BTreeSet<Action> = at_boot(system).into_iter().collect();
     for action in actions {
         let parameter = |name: &String, value: &String| {
-            (format!("sysctl {name}"), Thing::Parameter { name: name.clone(), value: value.clone() })
+            (format!("sysctl {name}"), KernelSetting::Parameter { name: name.clone(), value: value.clone() })
         };
-        let things = match &action {
+        let settings = match &action {
             Action::Parameter(name, value) => vec![parameter(name, value)],
             Action::Patterns => {
                 let patterns = sysctl.iter().filter(|(name, _)| name.contains('*'));
                 patterns.map(|(name, value)| parameter(name, value)).collect()
             }
-            Action::LoadModule(name) => vec![(format!("module {name}"), Thing::Module(name.clone()))],
+            Action::LoadModule(name) => vec![(format!("module {name}"), KernelSetting::Module(name.clone()))],
             Action::Mount(point) | Action::Remount(point, _) => {
-                vec![(point.clone(), Thing::Mount(point.clone()))]
+                vec![(point.clone(), KernelSetting::Mount(point.clone()))]
             }
-            Action::Swap(what) => vec![(format!("swap {what}"), Thing::Swap(what.clone()))],
+            Action::Swap(what) => vec![(format!("swap {what}"), KernelSetting::Swap(what.clone()))],
             Action::Stop(_)
             | Action::StopIfDisabled(_)
             | Action::Start(_)
@@ -114,14 +114,14 @@ fn entries(system: &System) -> Vec<Entry> {
             | Action::Trust
             | Action::TrustAtBoot => continue,
         };
-        for (name, thing) in things.into_iter().filter(|(name, _)| !may_differ.contains(name)) {
-            entries.push(Entry { name, thing, action: action.clone() });
+        for (name, setting) in settings.into_iter().filter(|(name, _)| !may_differ.contains(name)) {
+            entries.push(Entry { name, setting, action: action.clone() });
         }
     }
     entries
 }
 
-impl Thing {
+impl KernelSetting {
     fn read(&self, mounted: &BTreeSet<String>) -> Values {
         let is_there = match self {
             Self::Parameter { name, .. } => {
@@ -190,18 +190,20 @@ impl KernelWatch {
 
     /// Returns the differences, each with the action that repairs it. Leaves out the entries whose action `is_pending`.
     pub(super) fn look(&mut self, is_pending: impl Fn(&Action) -> bool) -> Vec<(Difference, Action)> {
-        let point =
-            |entry: &Entry| if let Thing::Mount(point) = &entry.thing { Some(point.clone()) } else { None };
+        let point = |entry: &Entry| {
+            if let KernelSetting::Mount(point) = &entry.setting { Some(point.clone()) } else { None }
+        };
         let Ok(mounted) = mounted_at(&self.entries.iter().filter_map(point).collect()) else {
             return Vec::new();
         };
         let mut differences = Vec::new();
-        for Entry { name, thing, action } in self.entries.iter().filter(|entry| !is_pending(&entry.action)) {
-            let now = thing.read(&mounted);
+        for Entry { name, setting, action } in self.entries.iter().filter(|entry| !is_pending(&entry.action))
+        {
+            let now = setting.read(&mounted);
             match self.applied.0.get(name) {
                 Some(applied) => {
                     differences.extend(
-                        thing
+                        setting
                             .compare(applied, &now)
                             .map(|found| (Difference::new(name, found), action.clone())),
                     );

@@ -58,7 +58,7 @@ struct Record {
 }
 
 /// The result of a task.
-enum Ended {
+enum TaskResult {
     Action(Id, Result<(), String>),
     Check(u64, Result<Checked, String>),
 }
@@ -68,7 +68,7 @@ pub struct Runner {
     state: PathBuf,
     has_systemd: bool,
     queue: Queue,
-    tasks: JoinSet<Ended>,
+    tasks: JoinSet<TaskResult>,
     running: BTreeMap<Id, AbortHandle>,
     /// The configured units; `None` until the first change, if no earlier process has recorded them.
     units: Option<Units>,
@@ -281,7 +281,8 @@ impl Runner {
     pub async fn advance(&mut self) {
         let now = Instant::now();
         let due = self.queue.start(now);
-        let sets_parameter = due.iter().any(|(_, it)| matches!(it, Action::Parameter(..) | Action::Patterns));
+        let sets_parameter =
+            due.iter().any(|(_, action)| matches!(action, Action::Parameter(..) | Action::Patterns));
         if sets_parameter && self.parameters.read() {
             self.save();
         }
@@ -289,7 +290,7 @@ impl Runner {
             let is_automount = matches!(&action, Action::Mount(point) if self.automounts.contains(point));
             let is_background = matches!(&action, Action::Mount(point) if self.background.contains(point));
             let work = action.run(self.has_systemd, is_automount, is_background);
-            self.running.insert(id, self.tasks.spawn(async move { Ended::Action(id, work.await) }));
+            self.running.insert(id, self.tasks.spawn(async move { TaskResult::Action(id, work.await) }));
         }
         if self.next_check.take_if(|due| *due <= now).is_some() {
             self.start_check();
@@ -297,8 +298,8 @@ impl Runner {
         let deadline = self.queue.deadline().into_iter().chain(self.next_check).min();
         tokio::select! {
             Some(ended) = self.tasks.join_next() => match ended {
-                Ok(Ended::Action(id, result)) => self.action_ended(id, result),
-                Ok(Ended::Check(round, checked)) if round == self.round => {
+                Ok(TaskResult::Action(id, result)) => self.action_ended(id, result),
+                Ok(TaskResult::Check(round, checked)) if round == self.round => {
                     self.look_at_kernel();
                     let health = checked.map(|Checked { health, differences }| {
                         self.note_units(differences);
@@ -307,7 +308,7 @@ impl Runner {
                     self.check_ended(health);
                 }
                 // The check is outdated, or the task was aborted.
-                Ok(Ended::Check(..)) | Err(_) => {}
+                Ok(TaskResult::Check(..)) | Err(_) => {}
             },
             () = tokio::time::sleep_until(deadline.unwrap_or(now).into()), if deadline.is_some() => {}
             else => std::future::pending().await,
@@ -320,9 +321,9 @@ impl Runner {
         let units = self.units.clone().unwrap_or_default();
         let watched: BTreeSet<String> = units.watched().chain(self.health.keys()).cloned().collect();
         if self.has_systemd && !(watched.is_empty() && units.off.is_empty()) {
-            self.tasks.spawn(async move { Ended::Check(round, systemd::check(watched, units).await) });
+            self.tasks.spawn(async move { TaskResult::Check(round, systemd::check(watched, units).await) });
         } else if !self.kernel.is_idle() {
-            self.tasks.spawn(async move { Ended::Check(round, Ok(Checked::default())) });
+            self.tasks.spawn(async move { TaskResult::Check(round, Ok(Checked::default())) });
         }
     }
 
@@ -557,7 +558,7 @@ mod tests {
         assert_eq!(runner.broken(), names.map(|name| (name.to_owned(), true)).into());
 
         runner.check_ended(Ok(["db.service", "other.service"]
-            .map(|it| (it.to_owned(), Health::Missing))
+            .map(|unit| (unit.to_owned(), Health::Missing))
             .into()));
         assert_eq!(
             runner.broken(),

@@ -135,7 +135,7 @@ pub(super) async fn stop(unit: &str) -> Result<(), String> {
 pub(super) async fn stop_if_disabled(unit: &str) -> Result<(), String> {
     let state = output(&["systemctl", "show", "--property=UnitFileState", "--", unit], TIMEOUT).await;
     let is_disabled =
-        state.is_ok_and(|state| ["=disabled", "=masked"].iter().any(|it| state.trim().ends_with(it)));
+        state.is_ok_and(|state| ["=disabled", "=masked"].iter().any(|suffix| state.trim().ends_with(suffix)));
     if is_disabled { stop(unit).await } else { Ok(()) }
 }
 

@@ -86,7 +86,7 @@ impl Planner<'_> {
         if has_ipv6 {
             self.ufw(UFW_IPV6_RULES, "ufw6-before-input", &ports);
             if self.starts_ufw()
-                && !["IPV6=yes", "IPV6=YES"].iter().any(|it| self.has_setting(UFW_DEFAULTS, it))
+                && !["IPV6=yes", "IPV6=YES"].iter().any(|setting| self.has_setting(UFW_DEFAULTS, setting))
             {
                 self.problem(format!(
                     "agent.open-ports: ufw drops all IPv6 packets: set IPV6=yes in {UFW_DEFAULTS}"
@@ -123,7 +123,7 @@ impl Planner<'_> {
     }
 
     fn has_setting(&self, file: &str, setting: &str) -> bool {
-        self.without_comments(&[file]).replace('"', "").lines().any(|it| it.trim() == setting)
+        self.without_comments(&[file]).replace('"', "").lines().any(|line| line.trim() == setting)
     }
 
     fn starts_ufw(&self) -> bool {
@@ -133,8 +133,9 @@ impl Planner<'_> {
     /// Returns the name of a firewall that starts with the machine, and whose rules do not mention the swarm's port.
     fn blocking_firewall(&self) -> Option<&'static str> {
         let texts = |patterns: &[&str]| self.without_comments(patterns);
-        let words =
-            |text: &str, word: &str| text.split(|c: char| !c.is_ascii_alphanumeric()).any(|it| it == word);
+        let words = |text: &str, word: &str| {
+            text.split(|c: char| !c.is_ascii_alphanumeric()).any(|token| token == word)
+        };
         let is_closed = |rules: &str| !words(rules, &self.system.ports.swarm.to_string());
         if self.starts(FIREWALLD)
             && !self.has_setting("/etc/firewalld/firewalld.conf", "DefaultZone=trusted")
@@ -164,7 +165,7 @@ impl Planner<'_> {
     /// Whether a unit is enabled, once the plan is carried out.
     fn starts(&self, unit: &str) -> bool {
         let node = |path: String| {
-            self.plan.nodes.get(&path).map_or_else(|| self.before(&path), |it| it.node.clone())
+            self.plan.nodes.get(&path).map_or_else(|| self.before(&path), |wanted| wanted.node.clone())
         };
         let is_linked = |target: &&str| {
             matches!(node(format!("/etc/systemd/system/{target}.target.wants/{unit}")), Node::Link(_))

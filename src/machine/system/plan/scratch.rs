@@ -73,8 +73,10 @@ impl Planner<'_> {
             Err(error) => return self.problem(format!("scratch: {error}")),
         }
         if units::starts_with_systemd(self) {
-            let mut points =
-                entries.values().filter(|it| it.fault.is_none()).filter_map(|it| it.mount.as_ref());
+            let mut points = entries
+                .values()
+                .filter(|entry| entry.fault.is_none())
+                .filter_map(|entry| entry.mount.as_ref());
             let directories: Vec<&str> =
                 entries.values().flat_map(|entry| entry.directories.keys()).map(String::as_str).collect();
             self.hold_services(&directories);

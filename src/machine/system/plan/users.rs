@@ -234,7 +234,7 @@ impl Planner<'_> {
     fn sudoers(&mut self, shadow: &str) {
         let lacks_password = |name: &str| {
             let hash = password(&self.passwd, name)
-                .and_then(|it| if it == "x" { password(shadow, name) } else { Some(it) });
+                .and_then(|field| if field == "x" { password(shadow, name) } else { Some(field) });
             !self.of_directory.contains(name)
                 && hash.is_some_and(|hash| hash.is_empty() || hash.starts_with(['*', '!']))
         };

@@ -8,7 +8,7 @@ const DATA: &str = "/srv/db-a";
 const ENTRY: &str = "a = {disks = 'nvme', keep = true, directories = '/srv/db-a'}";
 
 impl Machine {
-    /// Gives it a new root, whose directory belongs to `uid` and has the file `seed`.
+    /// Gives the machine a new root, whose directory belongs to `uid` and has the file `seed`.
     fn boot(&mut self, uid: u32, seed: &str) {
         for top in ["/srv", "/mnt"] {
             if self.boots > 0 {
@@ -169,8 +169,9 @@ fn a_wider_or_narrower_path_hides_no_data() {
         "{failure}"
     );
     assert!(fs::write(format!("{DATA}/new"), "").is_err());
-    let commands =
-        guide.split("```").find_map(|block| block.strip_prefix("sh\n").filter(|it| it.contains("mv ")));
+    let commands = guide
+        .split("```")
+        .find_map(|block| block.strip_prefix("sh\n").filter(|script| script.contains("mv ")));
     let commands = commands.unwrap().replace("/srv/db", DATA).replace("srv-db", "srv-db%2da");
     let (cd, steps) = commands.split_once('\n').unwrap();
     for step in steps.lines() {

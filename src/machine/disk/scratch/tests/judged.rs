@@ -1,4 +1,4 @@
-//! libblkid judges erasing: where `wipefs` sees a signature that we did not write, nothing is erased without its code.
+//! Tests erasing against libblkid: if `wipefs` sees a signature that we did not write, erasing needs the disk's code.
 
 use std::assert_matches;
 
@@ -22,7 +22,7 @@ impl Machine {
     /// Returns the signatures on the disk and on the partition of scratch.
     fn signatures(&self) -> String {
         let devices = [self.disk.clone(), self.partition()];
-        devices.iter().filter(|it| Path::new(it).exists()).map(|it| signatures(it)).collect()
+        devices.iter().filter(|device| Path::new(device).exists()).map(|device| signatures(device)).collect()
     }
 
     /// Lets `make` write to `device`, and checks that neither scratch nor an installation erases that. Returns its code.
@@ -118,7 +118,8 @@ fn a_code_stands_for_every_partition() {
         let places =
             crate::disk::tables::extents(&File::open(&machine.disk).unwrap(), 64 << 20, 512).unwrap();
         assert_eq!(places.len(), 3);
-        for at in places.iter().flat_map(|it| [it.start + 0x1_0000, it.start + it.length - 8192]) {
+        for at in places.iter().flat_map(|place| [place.start + 0x1_0000, place.start + place.length - 8192])
+        {
             let report = machine.attempt("");
             write(&machine.disk, at, b"a thesis");
             let next = machine.attempt(permission(&report));

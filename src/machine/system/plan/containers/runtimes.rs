@@ -14,7 +14,7 @@ pub(super) struct Runtime {
     part: &'static str,
     /// Patterns of its files of settings, with the key for another directory. The last one counts.
     settings: &'static [(&'static str, Key)],
-    /// Its services, and their options that override the files.
+    /// The runtime's services, and their options that override the files.
     services: &'static [&'static str],
     options: &'static [&'static str],
 }
