@@ -65,7 +65,10 @@ pub fn of_class(class: ClientClass) -> Option<Arch> {
 /// Returns the releases of all images for `arch`.
 pub fn releases(heads: &Heads, arch: Arch) -> impl Iterator<Item = ObjectId> {
     let end = format!("/{arch}");
-    heads.below("version/").filter(move |it| it.head.name.ends_with(&end)).filter_map(|it| it.head.object())
+    heads
+        .below("version/")
+        .filter(move |known| known.head.name.ends_with(&end))
+        .filter_map(|known| known.head.object())
 }
 
 /// Whether some version of an image is for `arch`.

@@ -70,8 +70,10 @@ pub fn query(mut lines: &[String]) -> String {
 
 /// Returns the lines in a `query`, safe to print; `None` if it has no log.
 pub fn lines(query: &str) -> Option<Vec<String>> {
-    let packed =
-        URL_SAFE_NO_PAD.decode(query.strip_prefix(FIELD)?).ok().filter(|it| it.len() <= MAX_PACKED)?;
+    let packed = URL_SAFE_NO_PAD
+        .decode(query.strip_prefix(FIELD)?)
+        .ok()
+        .filter(|packed| packed.len() <= MAX_PACKED)?;
     let text = zstd::bulk::decompress(&packed, MAX_TEXT).ok()?;
     Some(String::from_utf8_lossy(&text).lines().map(|line| Printable::line(line).to_string()).collect())
 }

@@ -1,4 +1,4 @@
-//! The builds behind the name of a version. Operators who do not see each other can give one name to two builds.
+//! Resolves a version's name to its builds. Operators who are out of contact can give one name to two builds.
 //!
 //! `NAME@VERSION` is the build whose head is in force. Each build is also `NAME@VERSION+ID`, with the start of its id.
 //! The head of a rollout, of the configuration and of an order says which build its signer meant.
@@ -26,9 +26,9 @@ pub const REPLACED: &str = "replaced ";
 /// [`exact`] version, so that a decision which still names that build finds it.
 #[derive(Debug, Clone, Copy)]
 pub struct Twin<'a> {
-    /// Its head.
+    /// The build's head.
     pub known: &'a KnownHead,
-    /// Its release.
+    /// The build's release.
     pub release: ObjectId,
     /// The image.
     pub image: &'a str,
@@ -36,7 +36,7 @@ pub struct Twin<'a> {
     pub version: &'a str,
     /// The architecture.
     pub arch: &'a str,
-    /// Whether it is the new build, and not the replaced one.
+    /// Whether the twin is the new build, and not the replaced one.
     pub is_on_trial: bool,
 }
 
@@ -57,7 +57,7 @@ impl<'a> Twin<'a> {
     }
 }
 
-/// Returns what all builds of a version have in common that differ only in their first stage.
+/// Returns a hash that is equal for all builds of a version that differ only in their first stage.
 pub fn system_of(Release { name, version, kernel, root, cmdline, .. }: &Release) -> Hash {
     Hash::of(format!("{name}\0{version}\0{}\0{}\0{cmdline}", kernel.blob, root.blob).as_bytes())
 }
@@ -88,13 +88,13 @@ pub enum BuildLookup {
     NotReceived,
 }
 
-/// Returns the version that names only the build `release` of `version`.
+/// Returns `VERSION+ID`, which names only the build `release` of `version`.
 pub fn exact(version: &str, release: ObjectId) -> String {
     let digits: String = release.to_string().chars().take(DIGITS).collect();
     format!("{version}+{digits}")
 }
 
-/// Returns the version that the build `release` has by itself, if `version` is its [exact] one.
+/// Strips the `+ID` suffix that [`exact`] adds for `release`. Returns any other `version` unchanged.
 pub fn plain(version: &str, release: ObjectId) -> &str {
     version.strip_suffix(&exact("", release)).unwrap_or(version)
 }
@@ -121,7 +121,7 @@ pub fn releases(heads: &Heads) -> impl Iterator<Item = ObjectId> {
 }
 
 /// Returns the builds that have been called `version`, and have not been removed.
-fn rivals(heads: &Heads, image: &str, version: &str, arch: Arch) -> Vec<ObjectId> {
+fn builds_named(heads: &Heads, image: &str, version: &str, arch: Arch) -> Vec<ObjectId> {
     let prefix = format!("version/{image}/{version}");
     let end = format!("/{arch}");
     let mut all = Vec::new();
@@ -137,7 +137,7 @@ fn rivals(heads: &Heads, image: &str, version: &str, arch: Arch) -> Vec<ObjectId
 pub fn find(heads: &Heads, image: &str, version: &str, arch: Arch) -> Option<ObjectId> {
     heads.object(&Head::version(image, version, arch)).or_else(|| {
         let (plain, _) = version.rsplit_once('+')?;
-        rivals(heads, image, plain, arch).into_iter().find(|release| exact(plain, *release) == version)
+        builds_named(heads, image, plain, arch).into_iter().find(|release| exact(plain, *release) == version)
     })
 }
 
@@ -152,13 +152,13 @@ pub fn named_by(heads: &Heads, decision: &str, image: &str, version: &str, arch:
 pub fn meant(heads: &Heads, decision: &str, image: &str, version: &str, arch: Arch) -> Option<BuildLookup> {
     let build = named_by(heads, decision, image, version, arch)?;
     let usual = find(heads, image, version, arch).filter(|release| build.is(*release));
-    let other = || rivals(heads, image, version, arch).into_iter().find(|release| build.is(*release));
+    let other = || builds_named(heads, image, version, arch).into_iter().find(|release| build.is(*release));
     if let Some(release) = usual.or_else(other) {
         return Some(BuildLookup::Release(release));
     }
     let name = Head::version(image, version, arch);
     let mut known = heads.get(&name).into_iter().chain(heads.lost_of(&name)).peekable();
-    let is_unseen = known.peek().is_some() && known.all(|it| it.basis.history.never_had(&build.release));
+    let is_unseen = known.peek().is_some() && known.all(|head| head.basis.history.never_had(&build.release));
     Some(if is_unseen { BuildLookup::NotReceived } else { BuildLookup::Removed })
 }
 

@@ -1,4 +1,4 @@
-//! The rules by which many machines boot at once. No I/O: nodes and the simulator of a cold start both call them.
+//! The rules for booting many machines at once. No I/O: nodes and the cold start simulator both call them.
 
 pub mod demand;
 pub mod script;

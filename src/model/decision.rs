@@ -1,4 +1,4 @@
-//! What a signed head decides, by its name.
+//! Classifies a signed head by its name: which kind of operator decision it records.
 //!
 //! Rules match on [`Decision`], so that the compiler reports a kind that they forget.
 

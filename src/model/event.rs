@@ -56,13 +56,13 @@ pub enum Event {
     NodeStarted {
         /// The node's id in the swarm.
         node: String,
-        /// Its name.
+        /// The node's name.
         name: String,
-        /// Its address on the boot link.
+        /// The node's address on the boot link.
         address: Ipv4Addr,
         /// Port of its HTTP service.
         http_port: u16,
-        /// What its DHCP service offers to clients, and why.
+        /// What the node's DHCP service offers to clients, and why.
         #[serde(default)]
         dhcp: String,
     },
@@ -90,7 +90,7 @@ pub enum Event {
         release: String,
         /// Name of its image.
         name: String,
-        /// Its version.
+        /// The release's version.
         version: String,
     },
     /// The node does not understand a new configuration.
@@ -103,7 +103,7 @@ pub enum Event {
     /// Settings that were in force here were superseded by others signed concurrently, during a network partition.
     /// `bootfabric config log` lists them.
     SettingsNotInForce {
-        /// Their generation.
+        /// The generation of the superseded settings.
         generation: u64,
         /// Who signed them.
         operator: String,
@@ -130,7 +130,7 @@ pub enum Event {
     },
     /// This machine applied a new network configuration.
     NetworkSet {
-        /// Its interfaces.
+        /// The machine's interfaces.
         links: Vec<String>,
         /// Whether the change was reverted, because no other node answered.
         undone: bool,
@@ -174,32 +174,32 @@ pub enum Event {
     },
     /// A peer is connected.
     PeerUp {
-        /// Its id.
+        /// The peer's id.
         node: String,
-        /// Its address.
+        /// The peer's address.
         address: String,
     },
     /// A peer is disconnected.
     PeerDown {
-        /// Its id.
+        /// The peer's id.
         node: String,
     },
     /// A node of another fabric or an incompatible version is on the switch.
     Incompatible {
-        /// Its id and address.
+        /// The other node's id and address.
         peer: String,
         /// The reason.
         reason: String,
     },
     /// A machine waits to be admitted. Sent once for each.
     MemberWaiting {
-        /// Its id.
+        /// The machine's id.
         node: String,
         /// The name that it reports.
         name: String,
         /// The MAC address that it reports; may be empty.
         mac: String,
-        /// Its address.
+        /// The machine's address.
         address: String,
     },
     /// This node has given a machine its key, because the configuration lists it.
@@ -252,7 +252,7 @@ pub enum Event {
     CanServe,
     /// The other nodes would lack something without this operator's node.
     Needed {
-        /// What they would lack.
+        /// What the other nodes would lack.
         reasons: Vec<String>,
     },
     /// The other nodes have all that this operator's node has.
@@ -276,7 +276,7 @@ pub enum Event {
     OtherBootFile {
         /// MAC address of the machine.
         mac: String,
-        /// That server.
+        /// The address of the other DHCP server.
         server: Ipv4Addr,
         /// The file; empty for a PXE boot menu.
         file: String,
@@ -288,7 +288,7 @@ pub enum Event {
     },
     /// The machines that this node boots beside another DHCP server.
     BootScope {
-        /// Whether it boots every computer that boots from the network.
+        /// Whether the node boots every computer that boots from the network.
         strangers: bool,
         /// The number of machines that the configuration lists.
         listed: usize,
@@ -299,11 +299,11 @@ pub enum Event {
     DhcpResumed,
     /// A step of a machine's boot after DHCP.
     BootStage {
-        /// Its MAC address.
+        /// The machine's MAC address.
         mac: String,
-        /// Its DHCP class; `elsewhere` if another node gave it its address.
+        /// The machine's DHCP class; `elsewhere` if another node gave it its address.
         class: String,
-        /// Its address.
+        /// The machine's address.
         #[serde(default, skip_serializing_if = "Option::is_none")]
         address: Option<Ipv4Addr>,
         /// `loader`, `script`, `kernel`, `first-stage`, `file`, followed by a colon and the reason if it failed; `node`
@@ -318,9 +318,9 @@ pub enum Event {
     },
     /// A machine that boots from this node reports that a phase of its first stage failed. It tries again.
     MachineFailed {
-        /// Its MAC address.
+        /// The machine's MAC address.
         mac: String,
-        /// Its address.
+        /// The machine's address.
         #[serde(default, skip_serializing_if = "Option::is_none")]
         address: Option<Ipv4Addr>,
         /// Name of the phase.
@@ -353,7 +353,7 @@ pub enum Event {
         version: String,
         /// Generation number.
         generation: u64,
-        /// Its root mode: `overlay`, `zram`, `tmpfs`.
+        /// The release's root mode: `overlay`, `zram`, `tmpfs`.
         #[serde(default)]
         root_mode: String,
     },
@@ -394,7 +394,7 @@ pub enum Event {
         role: String,
         /// The blob's id.
         blob: String,
-        /// Its size in bytes.
+        /// The blob's size in bytes.
         bytes: u64,
         /// The bytes received from each peer.
         sources: Vec<Source>,
@@ -406,7 +406,7 @@ pub enum Event {
     RequestFailed {
         /// The peer's id.
         node: String,
-        /// Why it failed.
+        /// Why the request failed.
         why: String,
     },
     /// A file is served until the program is stopped.
@@ -415,9 +415,9 @@ pub enum Event {
         ticket: String,
         /// The file.
         file: String,
-        /// Its blob's id.
+        /// The id of the file's blob.
         blob: String,
-        /// Its size in bytes.
+        /// The file's size in bytes.
         bytes: u64,
         /// How long reading and hashing it took.
         index_millis: u64,
@@ -431,7 +431,7 @@ pub enum Event {
     Done {
         /// The file.
         file: String,
-        /// Its size in bytes.
+        /// The download's size in bytes.
         bytes: u64,
         /// Milliseconds since the program began.
         millis: u64,
@@ -455,11 +455,11 @@ pub enum Event {
     },
     /// A peer is banned: it is not asked for chunks.
     PeerBanned {
-        /// Its id.
+        /// The peer's id.
         node: String,
-        /// Its address.
+        /// The peer's address.
         address: String,
-        /// What it did.
+        /// What the peer did.
         why: String,
     },
     /// The node has found damaged chunks in its store. It stops serving them, and fetches them again.
@@ -478,7 +478,7 @@ pub enum Event {
     },
     /// The node has found that it sends far more slowly than other nodes.
     SendsSlowly {
-        /// Its own rate.
+        /// The node's own rate.
         bytes_per_second: u64,
     },
     /// The node does not send far more slowly than other nodes any more.
@@ -494,9 +494,9 @@ pub enum Event {
     HealthChecksPassed,
     /// Chunks of a peer take another route.
     PeerRoute {
-        /// Its id.
+        /// The peer's id.
         node: String,
-        /// Its address.
+        /// The peer's address.
         address: String,
         /// `http`, or `swarm` while its HTTP service cannot be reached.
         route: Route,
@@ -505,9 +505,9 @@ pub enum Event {
     },
     /// The root can be mounted before it is complete.
     RootReadable {
-        /// Its blob.
+        /// The root's blob.
         blob: String,
-        /// Its size in bytes.
+        /// The root's size in bytes.
         bytes: u64,
         /// The bytes that have arrived.
         held: u64,
@@ -525,7 +525,7 @@ pub enum Event {
         computed: String,
         /// The hash in the release.
         expected: String,
-        /// Whether they are equal.
+        /// Whether the two hashes are equal.
         matches: bool,
     },
     /// The node knows the size of the root's content.
@@ -561,14 +561,14 @@ pub enum Event {
     RootDropped {
         /// The blob.
         blob: String,
-        /// Its size in bytes.
+        /// The blob's size in bytes.
         bytes: u64,
     },
     /// The node keeps a share of the root's blob. Sent at first and after each change.
     RootShared {
         /// The blob.
         blob: String,
-        /// Its size in bytes.
+        /// The blob's size in bytes.
         bytes: u64,
         /// Bytes of it in the store.
         held: u64,
@@ -583,7 +583,7 @@ pub enum Event {
     },
     /// An image was installed on a disk; the machine can boot from it without a network.
     DiskInstalled {
-        /// Its device.
+        /// The disk's device file.
         disk: String,
         /// UUID of the root's filesystem; empty if the root stays in memory.
         root: String,
@@ -596,7 +596,7 @@ pub enum Event {
     DiskVersions {
         /// The release that the disk starts.
         chosen: String,
-        /// Its other release; empty if it has none.
+        /// The disk's other release; empty if it has none.
         spare: String,
         /// Whether the next start uses the other one.
         trial: bool,
@@ -621,9 +621,9 @@ pub enum Event {
         image: String,
         /// The kernel command line that a boot script would give it.
         line: String,
-        /// Whether it has started the signed image of that release.
+        /// Whether the machine has started the signed image of that release.
         runs: bool,
-        /// Whether it needs a new kernel for that, which is loaded.
+        /// Whether the machine needs a new kernel for that, which is loaded.
         kexec: bool,
     },
     /// The first stage has written the fabric's keys to the firmware, and reboots.
@@ -669,7 +669,7 @@ pub enum Event {
 pub struct Source {
     /// The peer's id.
     pub node: String,
-    /// Its address.
+    /// The peer's address.
     pub address: String,
     /// Verified bytes it sent.
     pub bytes: u64,

@@ -1,4 +1,4 @@
-//! The kinds of addresses that a machine has. [`pxe::ipv6`] says how its IPv6 address is made.
+//! The address families of a machine. [`pxe::ipv6`] says how its IPv6 address is made.
 
 use fabric::swarm::MemberInfo;
 pub use pxe::ipv6::{BadPrefix, Families, Prefix, number_in};

@@ -1,4 +1,4 @@
-//! Foreign images: systems that machines boot as they are, and that run no node.
+//! Third-party ("foreign") images, such as installers: machines boot them unchanged, and they run no node.
 //!
 //! A foreign image is an ordinary release, so programs that do not know it still list, keep and back it up:
 //!

@@ -247,24 +247,26 @@ mod tests {
         type Change = fn(&mut Identity);
         let cases: [(&str, Change); 7] = [
             ("cleared", |_| ()),
-            ("another mainboard", |it| {
-                it.board = "b2".into();
-                it.boot_state = "s2".into();
+            ("another mainboard", |identity| {
+                identity.board = "b2".into();
+                identity.boot_state = "s2".into();
             }),
-            ("firmware update", |it| it.boot_state = "s2".into()),
-            ("switched off", |it| {
-                it.secure_boot = false;
-                it.boot_state = "s2".into();
+            ("firmware update", |identity| identity.boot_state = "s2".into()),
+            ("switched off", |identity| {
+                identity.secure_boot = false;
+                identity.boot_state = "s2".into();
             }),
-            ("switched off", |it| {
-                it.secure_boot = false;
-                it.keeps = false;
-                it.source = KeySource::Memory;
+            ("switched off", |identity| {
+                identity.secure_boot = false;
+                identity.keeps = false;
+                identity.source = KeySource::Memory;
             }),
-            ("had a key from the TPM, and has a key from a UEFI", |it| it.source = KeySource::Variable),
-            ("password", |it| {
-                it.source = KeySource::Memory;
-                it.problem = "password".into();
+            ("had a key from the TPM, and has a key from a UEFI", |identity| {
+                identity.source = KeySource::Variable
+            }),
+            ("password", |identity| {
+                identity.source = KeySource::Memory;
+                identity.problem = "password".into();
             }),
         ];
         for (reason, change) in cases {

@@ -70,7 +70,7 @@ pub struct Features {
     missing: BTreeSet<String>,
     /// The compressors that its zram lacks.
     missing_compressors: Vec<Compression>,
-    /// Those of [`EXCLUSIVE`] that it contains.
+    /// The security modules of [`EXCLUSIVE`] that the kernel contains.
     security_modules: BTreeSet<String>,
     /// The order in which it tries security modules by default; `None` if that is not known.
     security_order: Option<String>,
@@ -117,7 +117,7 @@ impl Features {
     /// Checks that the kernel can run the first stage.
     ///
     /// # Errors
-    /// What it lacks, with the remedy.
+    /// What the kernel lacks, with the remedy.
     pub fn check(&self) -> Result<(), String> {
         let mut needed = BASIC.to_vec();
         needed.extend(self.lacks("RD_ZSTD").then_some("RD_GZIP"));
@@ -134,7 +134,7 @@ impl Features {
     /// Checks that the kernel starts SELinux with the kernel command line `line` (linux/security/security.c).
     ///
     /// # Errors
-    /// Why it does not, with the remedy; `None` if `line` turns it off.
+    /// Why SELinux does not start, with the remedy; `None` if `line` turns it off.
     fn starts_selinux(&self, line: &str) -> Result<(), Option<String>> {
         let last = |key| kernel_cmdline::values(line, key).last();
         let is_off = last("selinux").is_some_and(|value| value == "0");

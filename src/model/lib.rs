@@ -1,4 +1,4 @@
-//! What processes tell each other, with its rules. Changes no machine, and opens no socket.
+//! The data that bootfabric's processes exchange, and its rules. Changes no machine, and opens no socket.
 //!
 //! | module | owns |
 //! |---|---|

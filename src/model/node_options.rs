@@ -71,7 +71,7 @@ impl From<DhcpMode> for ProxyStyle {
 pub struct NodeConfig {
     /// The interface of the boot link.
     pub interface: String,
-    /// That interface's MAC address, `52:54:00:…`.
+    /// The MAC address of the boot link's interface, `52:54:00:…`.
     pub mac: String,
     /// The node's IPv4 address, or without IPv4 its number; `None` until it has chosen one.
     pub address: Option<Ipv4Net>,
@@ -94,7 +94,7 @@ pub struct NodeConfig {
     pub store: PathBuf,
     /// First peers.
     pub first_peers: Vec<Ipv4Addr>,
-    /// Those with IPv6 addresses. Programs without IPv6 could not read them in the same list.
+    /// First peers with IPv6 addresses. Programs without IPv6 could not read them in the same list.
     #[serde(default)]
     pub first_peers6: Vec<Ipv6Addr>,
     /// Release to download; `None` for the one in the store.

@@ -29,7 +29,7 @@ pub struct Ports {
 }
 
 impl Ports {
-    /// Returns those of the fabric with these settings.
+    /// Returns the ports of the fabric with these settings.
     #[must_use]
     pub fn of(settings: &Settings) -> Self {
         let bulk = settings.private.then(|| bulk_port(settings.swarm_port));

@@ -16,6 +16,6 @@ pub const EARLIER_BUILDS_FILE: &str = "etc/bootfabric/earlier-builds";
 pub struct Stamp {
     /// The hash of `/init`.
     pub hash: Hash,
-    /// Its version; `None` if the operator has named its file with `--program`.
+    /// The program's version; `None` if the operator has named its file with `--program`.
     pub version: Option<Version>,
 }

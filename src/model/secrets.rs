@@ -82,9 +82,9 @@ impl Kind {
 /// A secret in a file.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Found {
-    /// What it is.
+    /// The kind of secret.
     pub kind: Kind,
-    /// Its line, from 1.
+    /// The line with the secret, counted from 1.
     pub line: usize,
 }
 

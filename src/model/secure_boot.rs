@@ -78,17 +78,17 @@ pub fn seal(release: &Release) -> Hash {
 pub struct SignedImage {
     /// Name of the image.
     pub name: String,
-    /// Its version.
+    /// The image's version.
     pub version: String,
-    /// Its Authenticode SHA-256 hash.
+    /// The image's Authenticode SHA-256 hash.
     pub sha256: Hash,
     /// The first digits of the hash of its blob.
     pub blob: String,
-    /// Whether it enrols the fabric's keys in firmware that is in setup mode.
+    /// Whether the image enrols the fabric's keys in firmware that is in setup mode.
     pub enrols: bool,
-    /// Whether it is revoked.
+    /// Whether the image is revoked.
     pub revoked: bool,
-    /// Whether it was signed with keys that the fabric has replaced since.
+    /// Whether the image was signed with keys that the fabric has replaced since.
     pub replaced_keys: bool,
 }
 

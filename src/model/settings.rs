@@ -135,7 +135,7 @@ pub fn takes_place_of(later: &Verified<Settings>, earlier: &Verified<Settings>) 
         && later.statement.generation > earlier.statement.generation
 }
 
-/// Returns those of the log's heads `names` whose place other settings have taken.
+/// Returns the log's heads among `names` whose place other settings have taken.
 fn signed_again(store: &Store, names: &[String]) -> Vec<String> {
     let read = |name: &String| {
         let signed = SignedSettings::decode(&store.object(&store.head(name).ok()??)?).ok()?;

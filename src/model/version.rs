@@ -54,7 +54,7 @@ impl Version {
         }
     }
 
-    /// Whether it is of a later release than `other`. Two builds of one release have no order.
+    /// Whether this version is of a later release than `other`. Two builds of one release have no order.
     pub fn is_later_than(&self, other: &Self) -> bool {
         let order = |version: &Self| {
             let numbers = version.number.split('.').map_while(|number| number.parse::<u32>().ok());

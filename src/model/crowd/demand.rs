@@ -1,14 +1,14 @@
-//! Decides what a bare machine downloads first, from the machines that wait for a kernel.
+//! Decides what a booting machine downloads first, depending on how many others still wait for a kernel.
 
 use std::time::Duration;
 
-/// Nodes that boot machines, at least: two remain if one fails.
+/// The minimum number of nodes that boot machines: two remain if one fails.
 const ENOUGH_SERVERS: usize = 3;
-/// If the boot blobs take longer, links bound how fast machines get their kernels.
+/// If the boot blobs take longer than this, link speed limits how fast machines get their kernels.
 const SLOW_LINK: Duration = Duration::from_secs(2);
-/// The root starts if no machine has got its first stage for this long.
+/// The root's download starts if no machine has got its first stage for this long.
 const NO_PROGRESS: Duration = Duration::from_secs(10);
-/// The root starts after this time in any case. PID 1 reports a failure after 60 s.
+/// The root's download starts after this time in any case. PID 1 reports a failure after 60 s.
 const LONGEST_YIELD: Duration = Duration::from_secs(40);
 /// How often a machine that has put off a download counts the machines that wait for a kernel.
 pub const DEMAND_CHECK: Duration = Duration::from_millis(500);
@@ -20,7 +20,7 @@ pub fn needs_a_server(servers: usize, waiting: usize) -> bool {
     servers < ENOUGH_SERVERS || waiting > 2 * servers
 }
 
-/// Holds back the root while a crowd loads its kernels and first stages over slow links.
+/// Delays the root's download while many machines load their kernels and first stages over slow links.
 ///
 /// The exchange would take most of each server's link, although the last machine needs the time of a whole root after
 /// its kernel in any case.
@@ -31,13 +31,13 @@ pub struct Yield {
 }
 
 impl Yield {
-    /// Begins to yield to the machines that are still `loading`, if that helps. The node's own boot blobs `took` that long.
+    /// Starts a delay if that helps the machines that are still `loading`. `took` is the time for the node's own boot blobs.
     #[must_use]
     pub fn begin(took: Duration, servers: usize, loading: usize) -> Option<Self> {
         (took > SLOW_LINK && loading > servers.max(1)).then_some(Self { fewest: (loading, Duration::ZERO) })
     }
 
-    /// Whether the root still waits, `elapsed` after the beginning.
+    /// Whether the root's download is still delayed, `elapsed` after the delay began.
     pub fn continues(&mut self, elapsed: Duration, loading: usize) -> bool {
         if loading < self.fewest.0 {
             self.fewest = (loading, elapsed);

@@ -20,7 +20,7 @@ pub const RACK_WAIT: Duration = Duration::from_secs(10);
 
 /// Returns the peers of the script of `client` in a fabric with racks, and how many of them are its rack mates.
 ///
-/// Those come first. One place is kept for a server elsewhere, in case none of them has the client's image.
+/// Rack mates come first. One place is kept for a server elsewhere, in case none of them has the client's image.
 pub fn choose_by_rack<P: Copy + PartialEq>(
     first: Option<(P, bool)>,
     servers: &[(NodeId, P, bool)],

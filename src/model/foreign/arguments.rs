@@ -1,4 +1,4 @@
-//! The arguments of a foreign image, with placeholders such as `{url}` and `{name}`.
+//! The kernel arguments of a third-party image, with placeholders such as `{url}` and `{name}`.
 
 use anyhow::{bail, ensure};
 

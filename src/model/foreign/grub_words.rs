@@ -1,4 +1,4 @@
-//! Mends kernel arguments that were copied from GRUB's configuration.
+//! Repairs kernel arguments that were copied from GRUB's configuration.
 //!
 //! GRUB removes backslashes and quotes before the kernel gets its line. iPXE passes them on.
 

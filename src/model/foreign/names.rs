@@ -1,4 +1,4 @@
-//! Finds the file of a foreign image that a script, a loader or an installer means by a name.
+//! Resolves a file name that a script, a loader or an installer requests to a file of a third-party image.
 
 use std::ops::Range;
 

@@ -1,4 +1,4 @@
-//! Orders to boot a foreign image once.
+//! One-time boots of a third-party image. An operator requests one with a signed [`Order`].
 //!
 //! An order is the head `once/MACHINE`. Its target is the hash of `NAME@VERSION`, so it fits each architecture.
 //! A head lasts for ever, but the news that the machine has booted does not. So the head alone does nothing: it counts

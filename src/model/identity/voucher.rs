@@ -27,7 +27,7 @@ const PROOF: &[u8] = b"bootfabric voucher request 1";
 pub struct Request {
     /// The MAC address that the machine reports.
     pub mac: Mac,
-    /// Its node.
+    /// The machine's node id.
     pub node: NodeId,
     proof: Vec<u8>,
 }
@@ -67,7 +67,7 @@ pub enum Refusal {
 }
 
 impl Refusal {
-    /// Whether it may end within seconds: a record is on its way, or the machine's previous boot times out.
+    /// Whether the refusal may end within seconds: a record is on its way, or the machine's previous boot times out.
     pub fn is_transient(self) -> bool {
         matches!(self, Self::NoPxeRequest | Self::OtherImage | Self::OtherAddress | Self::Running)
     }

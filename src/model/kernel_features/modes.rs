@@ -138,7 +138,7 @@ impl Conditions<'_> {
     /// Checks that a machine can boot from a disk.
     ///
     /// # Errors
-    /// Why it cannot, with the remedy.
+    /// Why the machine cannot, with the remedy.
     pub fn check_disk(&self) -> Result<(), String> {
         let lack = self.kernel.lacking(&["EXT4_FS", "EFI_PARTITION"]);
         match lack.or_else(|| self.attribute_obstacle("EXT4_FS_SECURITY")) {

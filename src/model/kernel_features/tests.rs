@@ -8,7 +8,7 @@ use super::*;
 /// How the configuration of Debian 12 differs from one with everything.
 const DEBIAN: &str = "CONFIG_SECURITY_APPARMOR=y\nCONFIG_LSM=\"landlock,yama,apparmor,selinux,smack\"\n\
     # CONFIG_SECURITY_SELINUX_BOOTPARAM is not set\n";
-/// The same for Rocky Linux 8.
+/// How the configuration of Rocky Linux 8 differs from one with everything.
 const EL8: &str = "# CONFIG_RD_ZSTD is not set\n# CONFIG_SQUASHFS_ZSTD is not set\n# CONFIG_CRYPTO_LZ4 is not set\n\
     # CONFIG_CRYPTO_ZSTD is not set\nCONFIG_LSM=\"yama,integrity,selinux,bpf\"\n";
 

@@ -1,4 +1,4 @@
-//! Removes secrets from text that a person will send to strangers.
+//! Removes secrets from text that a person will share with outsiders.
 //!
 //! Of kernel arguments it keeps only the values that are known to be harmless, and removes the others wherever they
 //! appear. In all other text it removes what looks like a secret by its form, or by the name in front of it.
