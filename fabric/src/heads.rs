@@ -373,7 +373,7 @@ impl Heads {
     #[must_use]
     pub fn name_of(&self, node: NodeId) -> Option<&str> {
         let first = self.members.range((node, String::new())..).next();
-        first.filter(|(it, _)| *it == node).map(|(_, name)| name.as_str())
+        first.filter(|(member, _)| *member == node).map(|(_, name)| name.as_str())
     }
 
     /// Returns the signed membership of a node.
@@ -494,11 +494,11 @@ pub(crate) mod tests {
         /// A store may have gained heads, or lost some, as one that was restored.
         #[test]
         fn a_table_that_is_read_again_equals_a_new_one(
-            said in prop::collection::vec((0..4u8, prop::option::of(0..3u8), 1..4u64, any::<[bool; 2]>()), 1..12),
+            statements in prop::collection::vec((0..4u8, prop::option::of(0..3u8), 1..4u64, any::<[bool; 2]>()), 1..12),
         ) {
             let ann = operator(1, 2);
             let [before, after] = [0, 1].map(|side| {
-                let known = said.iter().filter(|(.., sides)| sides[side]);
+                let known = statements.iter().filter(|(.., sides)| sides[side]);
                 let signed = known.map(|(name, target, generation, _)| head(&ann, &format!("mark/n{name}"), target.map(hash), *generation));
                 Heads::of(ann.trust_root(), &signed.collect::<Vec<_>>())
             });
@@ -511,11 +511,11 @@ pub(crate) mod tests {
         /// The table matches the oracle, whatever the order of the heads and however often they repeat.
         #[test]
         fn all_nodes_end_with_the_same_table(
-            said in prop::collection::vec((0..3u8, prop::option::of(0..3u8), 1..4u64, any::<bool>()), 1..12),
+            statements in prop::collection::vec((0..3u8, prop::option::of(0..3u8), 1..4u64, any::<bool>()), 1..12),
             order in prop::collection::vec(any::<prop::sample::Index>(), 0..24),
         ) {
             let operators = [operator(1, 2), operator(1, 7)];
-            let signed = said.iter().map(|(name, target, generation, bob)| {
+            let signed = statements.iter().map(|(name, target, generation, bob)| {
                 head(&operators[usize::from(*bob)], &format!("member/n{name}"), target.map(hash), *generation)
             });
             let signed: Vec<Bytes> = signed.collect();
@@ -531,7 +531,7 @@ pub(crate) mod tests {
             prop_assert!(one.signed().eq(other.signed()));
             for node in 0..3u8 {
                 let named = (0..3u8).any(|name| {
-                    let about = said.iter().zip(&signed).filter(|((it, ..), _)| *it == name);
+                    let about = statements.iter().zip(&signed).filter(|((head_name, ..), _)| *head_name == name);
                     let newest = about.max_by_key(|((_, target, generation, _), bytes)| {
                         (*generation, target.is_none(), Hash::of(bytes))
                     });

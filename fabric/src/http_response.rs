@@ -15,7 +15,7 @@ pub struct InvalidResponse(httparse::Error);
 /// The status line and the header fields of a response.
 #[derive(Debug)]
 pub struct ResponseHead<'a> {
-    /// Its bytes, with the empty line at its end.
+    /// The length of the head in bytes, including the empty line at its end.
     pub length: usize,
     /// The status code.
     pub status: u16,

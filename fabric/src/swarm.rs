@@ -159,7 +159,7 @@ pub enum SwarmEvent {
     Incompatible {
         /// The node.
         peer: NodeId,
-        /// Its address.
+        /// The address of the node.
         address: SocketAddr,
         /// The difference.
         why: Incompatibility,

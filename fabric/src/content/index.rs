@@ -106,7 +106,7 @@ pub enum IndexError {
     ChunkLength {
         /// The number of the chunk.
         chunk: u32,
-        /// Its length in bytes.
+        /// The length of the chunk in bytes.
         len: u32,
     },
     /// The index is valid, but describes another blob.

@@ -72,7 +72,7 @@ use crate::bitfield::{Bitfield, Run};
 use crate::id::{BlobId, NodeId};
 use blob::Blob;
 pub use fetch::RequestId;
-use fetch::{FetchState, Flight};
+use fetch::{FetchState, InFlightRequest};
 use grid::Grid;
 use peer::{NeighbourId, Peer};
 use rate::Rate;
@@ -116,7 +116,7 @@ pub enum Output {
         blob: BlobId,
         /// The chunks.
         run: Run,
-        /// Their bytes in the blob.
+        /// The byte range of these chunks in the blob.
         bytes: Range<u64>,
     },
     /// Cancel the request. Chunks that it has stored may still be reported, nothing else.
@@ -147,7 +147,7 @@ pub struct Core {
     blobs: BTreeMap<BlobId, Blob>,
     /// The running fetches: the highest priority first, then the oldest.
     fetches: BTreeMap<(Reverse<Priority>, u64), BlobId>,
-    flights: BTreeMap<RequestId, Flight>,
+    flights: BTreeMap<RequestId, InFlightRequest>,
     /// When each request under way expires, in order: the next deadline is needed after every input.
     expiries: BTreeSet<(Time, RequestId)>,
     next_id: u64,

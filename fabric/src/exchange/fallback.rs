@@ -85,7 +85,8 @@ impl ChunkSource for FallbackSource {
         self.probe_first(blob, bytes.start);
         // If this future is dropped, the sink is empty.
         let mut buffer = std::mem::take(sink);
-        let mut waiting = Waiting { shared, attempt: shared.choice.lock().begin(shared.now()), over: false };
+        let mut waiting =
+            AttemptGuard { shared, attempt: shared.choice.lock().begin(shared.now()), over: false };
         loop {
             let came = buffer.len() as u64;
             let rest = bytes.start.saturating_add(came)..bytes.end;
@@ -168,13 +169,13 @@ impl FallbackState {
 }
 
 /// A request under way. It was cancelled if this is dropped before its end.
-struct Waiting<'a> {
+struct AttemptGuard<'a> {
     shared: &'a FallbackState,
     attempt: Attempt,
     over: bool,
 }
 
-impl Drop for Waiting<'_> {
+impl Drop for AttemptGuard<'_> {
     fn drop(&mut self) {
         if !self.over && self.shared.choice.lock().cancelled(self.shared.now(), &self.attempt) {
             self.shared.set_failure("requests timed out".to_owned());

@@ -115,13 +115,13 @@ pub struct HttpSource {
 }
 
 /// Waits for an answer; notifies the connection if it is dropped first.
-struct Waiting<'a> {
+struct PendingAnswer<'a> {
     answer: oneshot::Receiver<connection::Answered>,
     abandoned: &'a Notify,
     over: bool,
 }
 
-impl Drop for Waiting<'_> {
+impl Drop for PendingAnswer<'_> {
     fn drop(&mut self) {
         if !self.over {
             self.answer.close();
@@ -167,7 +167,7 @@ impl HttpSource {
         let request = connection::Request::new(*blob, bytes, checked, std::mem::take(sink), reply);
         let gone = || SourceError::Unreachable("the connection's task has ended".into());
         self.requests.send(request).await.map_err(|_| gone())?;
-        let mut waiting = Waiting { answer, abandoned: &self.abandoned, over: false };
+        let mut waiting = PendingAnswer { answer, abandoned: &self.abandoned, over: false };
         let answered = (&mut waiting.answer).await;
         waiting.over = true;
         let (buffer, result) = answered.map_err(|_| gone())?;

@@ -12,7 +12,9 @@ pub fn may_lose(signed: &[u8]) -> bool {
     Signed::<DatedHead>::decode(signed).is_ok_and(|signed| {
         let by_root = signed.grant().operator().as_bytes() == signed.grant().root().as_bytes();
         by_root
-            || signed.unverified().is_ok_and(|it| it.head.name.starts_with(Head::LOG) || it.head.is_archive())
+            || signed
+                .unverified()
+                .is_ok_and(|dated| dated.head.name.starts_with(Head::LOG) || dated.head.is_archive())
     })
 }
 

@@ -32,7 +32,7 @@ const MAX_SALT: u16 = 4096;
 pub struct KnownKey {
     /// The public key.
     pub id: OperatorId,
-    /// Its name; empty if only its revocation is known.
+    /// The name of the key; empty if only its revocation is known.
     pub name: String,
     /// Whether a head lists it. A key that is not listed is known only while a head of it is in the table.
     pub listed: bool,

@@ -1,4 +1,4 @@
-//! Core: the heads that lost against a head whose signer did not know them.
+//! Core: tracks conflicts between heads. A head is *lost* if another one won whose signer did not know it.
 //!
 //! The winner is in force, on nodes of all releases. The table keeps the loser beside it until an operator signs a head
 //! that replaces both. Whether a head is lost depends only on the two heads, so all tables come to the same result.
@@ -191,7 +191,8 @@ mod tests {
     fn an_old_head_is_not_taken_for_a_lost_one() {
         let ann = operator(1, 2);
         let mut table = Heads::new(ann.trust_root());
-        let mut all: Vec<Bytes> = (0..100).map(|it| sign(&mut table, &ann, &it.to_string(), true)).collect();
+        let mut all: Vec<Bytes> =
+            (0..100).map(|number| sign(&mut table, &ann, &number.to_string(), true)).collect();
         all.push(head(&ann, NAME, target("by an earlier release"), 101));
         table.merge(&all[100]).unwrap();
         for _ in 0..2 {
@@ -246,7 +247,7 @@ mod tests {
                     exchange(one, other);
                     continue;
                 }
-                let mut known: Vec<Bytes> = tables[who].to_store().iter().flat_map(|it| knew[it].clone()).collect();
+                let mut known: Vec<Bytes> = tables[who].to_store().iter().flat_map(|head| knew[head].clone()).collect();
                 let signed = sign(&mut tables[who], &ann, &number.to_string(), true);
                 known.push(signed.clone());
                 known.sort();

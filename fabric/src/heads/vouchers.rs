@@ -20,21 +20,21 @@ use crate::trust::{AdmissionId, AdmissionKey, Head, TrustError, Voucher};
 
 /// Name of a voucher in errors.
 const VOUCHER: &str = "voucher";
-/// The first bytes of a [`Presented`] voucher. A signed head has other ones.
+/// The first bytes of a [`PresentedVoucher`] voucher. A signed head has other ones.
 const MAGIC: &[u8] = b"BFVOUCH1";
 /// Most vouchers in the table: those of all members, and of their previous boots.
 const MAX_VOUCHERS: usize = 4 * MAX_MEMBERS;
 
 /// A voucher as a node shows it to one that may have no heads yet.
 #[derive(Serialize, Deserialize)]
-struct Presented {
+struct PresentedVoucher {
     node: NodeId,
     voucher: Voucher,
     /// The signed head with the public half of the key.
     head: Vec<u8>,
 }
 
-impl Presented {
+impl PresentedVoucher {
     fn decode(bytes: &[u8]) -> Option<Self> {
         codec::decode_prefix(VOUCHER, bytes.strip_prefix(MAGIC)?).ok()
     }
@@ -123,7 +123,7 @@ impl Heads {
     #[must_use]
     pub fn present(&self, node: NodeId, voucher: Voucher) -> Vec<u8> {
         let head = self.get(Head::ADMISSION_KEY).map_or_default(|known| known.bytes.to_vec());
-        let body = codec::encode(VOUCHER, &Presented { node, voucher, head });
+        let body = codec::encode(VOUCHER, &PresentedVoucher { node, voucher, head });
         [MAGIC, &body.unwrap_or_default()].concat()
     }
 
@@ -140,12 +140,12 @@ impl Heads {
 
     /// Returns the signed head in a `credential`: all of a membership, or that of the admission key in a voucher.
     pub(crate) fn head_in(credential: &[u8]) -> Vec<u8> {
-        Presented::decode(credential).map_or_else(|| credential.to_vec(), |presented| presented.head)
+        PresentedVoucher::decode(credential).map_or_else(|| credential.to_vec(), |presented| presented.head)
     }
 
     /// Takes the voucher out of a `credential`, whose [head](Self::head_in) has been merged. `None` if it has no voucher.
     pub(crate) fn merge_voucher(&mut self, credential: &[u8]) -> Option<Result<(), HeadError>> {
-        let Presented { node, voucher, .. } = Presented::decode(credential)?;
+        let PresentedVoucher { node, voucher, .. } = PresentedVoucher::decode(credential)?;
         self.add_voucher(node, voucher);
         if self.voucher_of(node).is_some() {
             return Some(Ok(()));
@@ -173,7 +173,7 @@ impl Heads {
     }
 
     fn end_of_voucher(&self, credential: &[u8], node: NodeId) -> Option<&Head> {
-        let Presented { voucher, head, .. } = Presented::decode(credential)?;
+        let PresentedVoucher { voucher, head, .. } = PresentedVoucher::decode(credential)?;
         let mut then = Self::new(self.trust_root?);
         then.merge(&head).ok()?;
         let key = then.admission_id().filter(|key| voucher.is_valid(node, *key))?;

@@ -69,7 +69,7 @@ pub enum StoreError {
     /// An object is too large.
     #[error("the object has {len} bytes, at most {max} are allowed: add it as a blob")]
     ObjectTooLarge {
-        /// Its length in bytes.
+        /// The length of the object in bytes.
         len: usize,
         /// The bound in bytes.
         max: usize,
@@ -103,9 +103,9 @@ pub enum StoreError {
     /// A pin with that name keeps another item.
     #[error("the pin `{name}` exists and keeps the {item}: remove it first, or use another name")]
     PinExists {
-        /// Its name.
+        /// The name of the pin.
         name: String,
-        /// What it keeps.
+        /// The item that the existing pin keeps.
         item: Item,
     },
     /// A blob or an object is not in the store.

@@ -31,9 +31,9 @@ pub struct KeptItem {
     /// The item.
     #[serde(flatten)]
     pub item: Item,
-    /// Its size in the store in bytes.
+    /// The size of the item in the store, in bytes.
     pub bytes: u64,
-    /// All roots that lead to it.
+    /// All roots that lead to the item.
     pub why: Vec<Root>,
 }
 
@@ -43,7 +43,7 @@ pub struct FreedItem {
     /// The item.
     #[serde(flatten)]
     pub item: Item,
-    /// Its size in the store in bytes.
+    /// The size of the item in the store, in bytes.
     pub bytes: u64,
 }
 

@@ -21,9 +21,9 @@ const MAX_LEN: u64 = 80 + MAX_REASON as u64;
 /// Keeps something in the store until the pin is removed.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Pin {
-    /// Its name.
+    /// The name of the pin.
     pub name: String,
-    /// The item that it keeps, together with everything that the item names.
+    /// The item that the pin keeps, together with everything that the item names.
     pub item: Item,
     /// A human-readable reason of one line; may be empty.
     pub reason: String,

@@ -37,7 +37,7 @@ pub struct VerifyReport {
 pub struct BlobDamage {
     /// The blob.
     pub blob: BlobId,
-    /// Its file.
+    /// The file of the blob.
     pub path: PathBuf,
     /// Whether the file is outside of the store.
     pub lent: bool,

@@ -44,7 +44,7 @@ pub enum AdmissionEvent {
     Refused {
         /// The node that refused. Its claim to be a member is not verified.
         by: NodeId,
-        /// Its address.
+        /// The address of the node that refused.
         at: Option<SocketAddr>,
         /// The reason.
         why: Refusal,

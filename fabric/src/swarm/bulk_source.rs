@@ -7,7 +7,7 @@ use async_trait::async_trait;
 use tokio::time::timeout;
 
 use super::bulk::{WINDOW, ask};
-use super::handle::{Purpose, SwarmHandle};
+use super::handle::{StreamPurpose, SwarmHandle};
 use super::objects::OPEN;
 use crate::exchange::{ChunkSource, Route, SourceError};
 use crate::id::{BlobId, NodeId};
@@ -38,7 +38,7 @@ impl BulkSource {
 impl ChunkSource for BulkSource {
     async fn fetch(&self, blob: &BlobId, bytes: Range<u64>, sink: &mut Vec<u8>) -> Result<(), SourceError> {
         let gone = || SourceError::Unreachable("it is no longer a peer".into());
-        let opened = self.swarm.open(self.peer, Purpose::Bulk).await.ok_or_else(gone)?;
+        let opened = self.swarm.open(self.peer, StreamPurpose::Bulk).await.ok_or_else(gone)?;
         match timeout(OPEN, opened).await {
             Ok(Ok(Ok(stream))) => {
                 // If this future is dropped, the sink is empty.

@@ -43,8 +43,8 @@ pub(crate) const MAX_FIRST_PEERS: usize = 64;
 const MAX_DIALING: usize = 8;
 /// Most dials under way to addresses that failed before: those of dead machines take seconds to fail again.
 const MAX_RETRYING: usize = 4;
-/// Most dials under way to strangers: anybody on the network can invent them.
-const MAX_STRANGERS: usize = 4;
+/// Most dials under way to unknown nodes: anybody on the network can invent them.
+const MAX_DIALING_UNKNOWN: usize = 4;
 /// How long a node waits for another one to dial it; twice as long if its own id is higher.
 /// Longer than a handshake takes on a busy machine, because two connections between two nodes are wasted work.
 const YIELD: Duration = Duration::from_secs(1);
@@ -57,7 +57,8 @@ const LONGEST_BACK_OFF: Duration = Duration::from_secs(30);
 const WAIT: Duration = Duration::from_secs(10);
 /// Pause after another fabric, or another program, was found at an address.
 const FOREIGN_PAUSE: Duration = Duration::from_secs(600);
-/// Failures after which a stranger is forgotten, and a member's address is only dialled to reunite: a quarter of an hour.
+/// Failures after which an unknown node is forgotten, and a member's address is only dialled to reunite a split fabric.
+/// They take a quarter of an hour.
 const MAX_FAILURES: u32 = 32;
 /// Dials to lost addresses that the whole fabric makes in each [`REUNITE_EVERY`], on average.
 const REUNITING: u64 = 4;
@@ -68,7 +69,7 @@ pub(crate) fn rack_degree(degree: usize) -> usize {
     degree + degree / 4
 }
 
-/// Returns how many peers a node wants elsewhere, if it has so many `mates`.
+/// Returns how many peers a node wants in other racks, if it has `mates` peers in its own.
 pub(crate) fn degree_elsewhere(degree: usize, mates: usize) -> usize {
     degree - mates.min(degree / 2)
 }
@@ -87,18 +88,18 @@ pub(crate) enum Source {
     News(NodeId),
     /// mDNS, and the node is not a known member: it may belong to the other half of a split fabric, so it is dialled
     /// however many peers there are, or to another fabric.
-    Stranger(NodeId),
+    Unknown(NodeId),
 }
 
 #[derive(Debug)]
 struct Address {
     first: bool,
-    stranger: bool,
-    /// Whether its node is in this node's rack.
+    is_unknown: bool,
+    /// Whether the node at this address is in this node's rack.
     mate: bool,
-    /// Whether its next dial does not depend on the number of peers.
+    /// Whether the next dial happens regardless of the number of peers.
     urgent: bool,
-    /// Its place in this node's own order of all addresses.
+    /// The sort key of the address: a hash that differs from node to node.
     order: u64,
     node: Option<NodeId>,
     failures: u32,
@@ -109,7 +110,7 @@ struct Address {
 
 #[derive(Debug, Clone, Copy)]
 struct Peer {
-    /// Whether this node dialled it.
+    /// Whether this node dialled the peer.
     dialled: bool,
     mate: bool,
 }
@@ -136,7 +137,7 @@ impl DialPolicy {
         Self { me, target, sought: None, addresses, connected, arriving, reunite_at: None, draws: 0 }
     }
 
-    /// Returns a number that depends on this node and on `what`.
+    /// Returns a pseudo-random number: the hash of this node's id and `what`.
     fn draw(&self, what: &[u8]) -> u64 {
         Hash::of(&[self.me.0.as_bytes().as_slice(), what].concat()).first_bits()
     }
@@ -174,7 +175,9 @@ impl DialPolicy {
         if self.draw(&self.draws.to_be_bytes()) % (members.max(1) as u64) >= REUNITING {
             return false;
         }
-        let is_lost = |it: &Address| !it.stranger && it.not_before <= now && !it.node.is_some_and(&is_live);
+        let is_lost = |address: &Address| {
+            !address.is_unknown && address.not_before <= now && !address.node.is_some_and(&is_live)
+        };
         let lost = self.candidates_that(is_lost);
         let next = lost.min_by_key(|(_, address)| (address.failures, address.order)).map(|(at, _)| *at);
         next.and_then(|at| self.addresses.get_mut(&at)).map(|address| address.urgent = true).is_some()
@@ -182,15 +185,15 @@ impl DialPolicy {
 
     fn add(&mut self, at: SocketAddr, source: Source, is_needed: bool, now: Instant) {
         let node = match source {
-            Source::Listed(node) | Source::News(node) | Source::Stranger(node) if node == self.me => return,
-            Source::Listed(node) | Source::News(node) | Source::Stranger(node) => Some(node),
+            Source::Listed(node) | Source::News(node) | Source::Unknown(node) if node == self.me => return,
+            Source::Listed(node) | Source::News(node) | Source::Unknown(node) => Some(node),
             Source::First => None,
         };
         let wait = match source {
             Source::News(node) if node < self.me => 2 * YIELD,
             Source::News(_) => YIELD,
-            Source::Stranger(node) if node < self.me => YIELD,
-            Source::First | Source::Listed(_) | Source::Stranger(_) => Duration::ZERO,
+            Source::Unknown(node) if node < self.me => YIELD,
+            Source::First | Source::Listed(_) | Source::Unknown(_) => Duration::ZERO,
         };
         if let Some(known) = self.addresses.get_mut(&at) {
             if known.failures >= MAX_FAILURES && !known.first && node.is_some() {
@@ -202,7 +205,7 @@ impl DialPolicy {
                 known.not_before = known.not_before.min(now);
             }
             known.first |= source == Source::First;
-            known.stranger = matches!(source, Source::Stranger(_));
+            known.is_unknown = matches!(source, Source::Unknown(_));
             known.node = node.or(known.node);
             return;
         }
@@ -214,7 +217,7 @@ impl DialPolicy {
             at,
             Address {
                 first: source == Source::First,
-                stranger: matches!(source, Source::Stranger(_)),
+                is_unknown: matches!(source, Source::Unknown(_)),
                 mate: false,
                 urgent: false,
                 order,
@@ -233,18 +236,20 @@ impl DialPolicy {
         if self.addresses.len() < MAX_ADDRESSES {
             return true;
         }
-        let removable = || self.addresses.iter().filter(|(_, it)| !it.first && !it.dialing && !it.urgent);
+        let removable = || {
+            self.addresses.iter().filter(|(_, address)| !address.first && !address.dialing && !address.urgent)
+        };
         if removable().next().is_none() {
             return false;
         }
-        let machines: HashSet<IpAddr> = self.addresses.keys().map(SocketAddr::ip).collect();
+        let ips: HashSet<IpAddr> = self.addresses.keys().map(SocketAddr::ip).collect();
         let entries = removable().map(|(at, address)| (at.ip(), (address.failures, *at)));
-        let crowded = (machines.len() < self.addresses.len()).then(|| eviction_victim(entries, &newcomer));
+        let crowded = (ips.len() < self.addresses.len()).then(|| eviction_victim(entries, &newcomer));
         let last = || {
-            let (at, last) =
-                removable().max_by_key(|(_, it)| (it.failures >= MAX_FAILURES, !it.mate, it.order))?;
-            let is_better =
-                !machines.contains(&newcomer) && (order < last.order || last.failures >= MAX_FAILURES);
+            let (at, last) = removable().max_by_key(|(_, address)| {
+                (address.failures >= MAX_FAILURES, !address.mate, address.order)
+            })?;
+            let is_better = !ips.contains(&newcomer) && (order < last.order || last.failures >= MAX_FAILURES);
             (is_needed || is_better).then_some(*at)
         };
         let evicted = crowded.flatten().map(|(_, at)| at).or_else(last);
@@ -294,7 +299,7 @@ impl DialPolicy {
         let doublings = address.failures.saturating_sub(1).min(16);
         let pause = (BACK_OFF * (1 << doublings)).min(LONGEST_BACK_OFF);
         address.not_before = address.not_before.max(now + pause);
-        if address.failures >= MAX_FAILURES && address.stranger && !address.first && !address.ourselves {
+        if address.failures >= MAX_FAILURES && address.is_unknown && !address.first && !address.ourselves {
             self.addresses.remove(&at);
         }
     }
@@ -349,7 +354,7 @@ impl DialPolicy {
     pub(crate) fn poll(&mut self, now: Instant) -> Vec<SocketAddr> {
         self.sought = self.sought.filter(|&(_, until)| until > now);
         let mut wanted = self.wanted();
-        let mut room = self.room();
+        let mut budget = self.budget();
         let mut due: Vec<_> = self.possible().filter(|(_, address)| address.not_before <= now).collect();
         due.sort_by_key(|(_, address)| (rank(address), address.order));
         // The second address of a machine comes after the first addresses of all others.
@@ -361,8 +366,8 @@ impl DialPolicy {
         });
         due.retain(|(_, address)| {
             let wanted = &mut wanted[usize::from(address.mate)];
-            let take = address.urgent || (address.stranger || *wanted > 0) && room.take(address);
-            if take && !address.stranger {
+            let take = address.urgent || (address.is_unknown || *wanted > 0) && budget.take(address);
+            if take && !address.is_unknown {
                 *wanted = wanted.saturating_sub(1);
             }
             take
@@ -382,13 +387,14 @@ impl DialPolicy {
         self.possible().map(|(_, address)| address.not_before).min()
     }
 
-    /// Returns the addresses that only wait for their time.
+    /// Returns the addresses that may be dialled as soon as their `not_before` has passed.
     fn possible(&self) -> impl Iterator<Item = (&SocketAddr, &Address)> {
         let wanted = self.wanted();
-        let room = self.room();
-        let is_possible = move |it: &Address| {
-            let is_wanted = wanted[usize::from(it.mate)] > 0 && (it.failures < MAX_FAILURES || it.first);
-            it.urgent || (is_wanted || it.stranger) && room.has(it)
+        let budget = self.budget();
+        let is_possible = move |address: &Address| {
+            let is_wanted =
+                wanted[usize::from(address.mate)] > 0 && (address.failures < MAX_FAILURES || address.first);
+            address.urgent || (is_wanted || address.is_unknown) && budget.has(address)
         };
         self.candidates_that(is_possible)
     }
@@ -397,11 +403,11 @@ impl DialPolicy {
         self.addresses.values().filter(|address| address.dialing && which(address)).count()
     }
 
-    fn room(&self) -> Room {
-        Room {
+    fn budget(&self) -> DialBudget {
+        DialBudget {
             any: MAX_DIALING.saturating_sub(self.dialing(|_| true)),
             retries: MAX_RETRYING.saturating_sub(self.dialing(|address| address.failures > 0)),
-            strangers: MAX_STRANGERS.saturating_sub(self.dialing(|address| address.stranger)),
+            unknown: MAX_DIALING_UNKNOWN.saturating_sub(self.dialing(|address| address.is_unknown)),
         }
     }
 
@@ -446,24 +452,24 @@ impl DialPolicy {
     }
 }
 
-/// Returns the sort key for dialling. It prefers, in this order: strangers, addresses without failures, first peers.
+/// Returns the sort key for dialling. It prefers, in this order: unknown nodes, addresses without failures, first peers.
 fn rank(address: &Address) -> (bool, bool, bool) {
-    (!address.stranger, address.failures > 0, !address.first)
+    (!address.is_unknown, address.failures > 0, !address.first)
 }
 
 /// How many more dials of each kind may start.
 #[derive(Debug, Clone, Copy)]
-struct Room {
+struct DialBudget {
     any: usize,
     retries: usize,
-    strangers: usize,
+    unknown: usize,
 }
 
-impl Room {
+impl DialBudget {
     fn has(self, address: &Address) -> bool {
         self.any > 0
             && (address.failures == 0 || self.retries > 0)
-            && (!address.stranger || self.strangers > 0)
+            && (!address.is_unknown || self.unknown > 0)
     }
 
     fn take(&mut self, address: &Address) -> bool {
@@ -471,7 +477,7 @@ impl Room {
         if has {
             self.any -= 1;
             self.retries -= usize::from(address.failures > 0);
-            self.strangers -= usize::from(address.stranger);
+            self.unknown -= usize::from(address.is_unknown);
         }
         has
     }

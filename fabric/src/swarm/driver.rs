@@ -41,7 +41,7 @@ use super::mdns::{self, Listeners, Mdns};
 use super::member::Revision;
 use super::membership::Membership;
 use super::pace::TokenBucket;
-use super::places::Place;
+use super::places::PeerConnection;
 use super::protocol::{FabricTag, Names};
 use super::records::table::Table;
 use super::replicate::Replica;
@@ -87,7 +87,7 @@ struct ConnectedPeer {
     session: SessionId,
     connection: ConnectionId,
     link: Arc<Link>,
-    place: Place,
+    place: PeerConnection,
     /// Limits the descriptions that it sends in lists, and those in news that must be verified.
     list_pace: TokenBucket,
     news_pace: TokenBucket,
@@ -251,7 +251,7 @@ impl Driver {
     }
 
     /// Queues an event for the user. The newest list of members replaces an older one, and records and heads are
-    /// joined. While the backlog is full, it drops the events that strangers can cause without limit.
+    /// joined. While the backlog is full, it drops the events that unknown hosts can cause without limit.
     fn emit(&mut self, event: SwarmEvent) {
         let full = self.backlog.len() >= EVENTS;
         match (self.backlog.back_mut(), event) {

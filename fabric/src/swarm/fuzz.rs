@@ -8,7 +8,7 @@ use std::time::{Duration, Instant};
 use super::frame::{Frame, Hello, LENGTH_LEN};
 use super::member::{Description, Presence, Revision, SignedMember};
 use super::members::{Members, News, State};
-use super::membership::{Action, Membership, Parting};
+use super::membership::{Action, DisconnectReason, Membership};
 use super::patch::{self, Base};
 pub use super::records::fuzz::records;
 use super::replicate::Message;
@@ -105,7 +105,10 @@ pub fn membership(bytes: &[u8]) -> Option<()> {
             1 if peers.remove(&node) => {
                 members.peer_down(
                     node,
-                    pick([Parting::Broken, Parting::Dropped, Parting::Full], variant),
+                    pick(
+                        [DisconnectReason::Broken, DisconnectReason::Dropped, DisconnectReason::Full],
+                        variant,
+                    ),
                     now,
                 );
             }
@@ -133,7 +136,10 @@ pub fn membership(bytes: &[u8]) -> Option<()> {
         let live: BTreeSet<_> = members.live().iter().map(|member| member.info.node).collect();
         assert!(live.contains(&me.info.node) && live.is_superset(&peers));
         assert!(live.iter().all(|node| members.is_live(*node)));
-        assert_eq!(members.table().count(), members.table().entries().filter(|it| it.is_live()).count());
+        assert_eq!(
+            members.table().count(),
+            members.table().entries().filter(|entry| entry.is_live()).count()
+        );
     }
     (members.table().count() > 1).then_some(())
 }

@@ -37,9 +37,9 @@ pub(super) const COMMANDS: usize = 256;
 /// A connected peer.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct PeerInfo {
-    /// Its description of itself.
+    /// The peer's description of itself.
     pub member: MemberInfo,
-    /// Its end of the connection. The port is that of its swarm only if this node dialled it.
+    /// The peer's end of the connection. The port is that of its swarm only if this node dialled the peer.
     pub remote: SocketAddr,
 }
 
@@ -56,7 +56,7 @@ pub enum SendError {
 
 /// The purpose of a stream.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) enum Purpose {
+pub(super) enum StreamPurpose {
     Object,
     Patch,
     Bulk,
@@ -70,7 +70,7 @@ pub type MemberCheck = Box<dyn Fn(&MemberInfo, &Heads) -> Option<MemberInfo> + S
 pub(super) enum Command {
     Open {
         to: NodeId,
-        purpose: Purpose,
+        purpose: StreamPurpose,
         reply: oneshot::Sender<Opened>,
     },
     UpdateMe {
@@ -90,7 +90,7 @@ pub(super) enum Command {
         key: Vec<u8>,
         reply: oneshot::Sender<Vec<(Arc<Link>, u64)>>,
     },
-    /// Likewise for signed heads.
+    /// Sends signed heads to all peers, and then a ping. The reply has the number of each link's ping.
     ConfirmHeads {
         signed: Vec<Bytes>,
         reply: oneshot::Sender<Vec<(Arc<Link>, u64)>>,
@@ -461,7 +461,7 @@ impl SwarmHandle {
     }
 
     /// Opens a stream to a peer; `None` if the node is not one.
-    pub(super) async fn open(&self, to: NodeId, purpose: Purpose) -> Option<Opened> {
+    pub(super) async fn open(&self, to: NodeId, purpose: StreamPurpose) -> Option<Opened> {
         self.ask(|reply| Command::Open { to, purpose, reply }).await
     }
 
@@ -479,7 +479,7 @@ impl SwarmHandle {
     ) -> Result<Result<Bytes, RequestError>, ObjectError> {
         let broken = || RequestError::Io(std::io::ErrorKind::NotConnected.into());
         loop {
-            let purpose = if base.is_some() { Purpose::Patch } else { Purpose::Object };
+            let purpose = if base.is_some() { StreamPurpose::Patch } else { StreamPurpose::Object };
             let Some(opened) = self.open(to, purpose).await else {
                 return if self.commands.is_closed() { Err(ObjectError::Closed) } else { Ok(Err(broken())) };
             };

@@ -24,7 +24,7 @@ const MAX_HANDSHAKES: usize = 64;
 /// An address has reached its connection limit.
 #[derive(Debug, thiserror::Error)]
 #[error("too many connections from {0}")]
-struct TooMany(IpAddr);
+struct TooManyConnections(IpAddr);
 
 /// The network behaviour that denies connections beyond the limits.
 pub(crate) struct Behaviour {
@@ -45,7 +45,7 @@ impl Behaviour {
 
 fn take(permits: &Permits, remote: &Multiaddr) -> Result<Permit, ConnectionDenied> {
     let address = socket_addr(remote).map_or(Ipv4Addr::UNSPECIFIED.into(), |remote| remote.ip());
-    permits.take(address).ok_or_else(|| ConnectionDenied::new(TooMany(address)))
+    permits.take(address).ok_or_else(|| ConnectionDenied::new(TooManyConnections(address)))
 }
 
 impl NetworkBehaviour for Behaviour {

@@ -54,7 +54,9 @@ impl Mdns {
         let (sender, found) = mpsc::channel(FINDINGS);
         std::thread::Builder::new().name("mdns".into()).spawn(move || {
             let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
-            if let Err(error) = runtime.and_then(|it| it.block_on(run(config, local, listeners, sender))) {
+            if let Err(error) =
+                runtime.and_then(|runtime| runtime.block_on(run(config, local, listeners, sender)))
+            {
                 warn(&error);
             }
         })?;

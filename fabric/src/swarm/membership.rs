@@ -50,7 +50,7 @@ pub(crate) enum Action {
 
 /// How a connection has ended.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Parting {
+pub(crate) enum DisconnectReason {
     /// The peer may be dead.
     Broken,
     /// This node has closed it.
@@ -61,17 +61,17 @@ pub(crate) enum Parting {
 
 /// A member whose connection broke. It does not count as live here, although others may still believe in it.
 #[derive(Debug)]
-struct Lost {
+struct LostMember {
     revision: Revision,
     suspect_at: Option<Instant>,
 }
 
 /// The search for this node's live successor.
 #[derive(Debug)]
-struct Search {
+struct SuccessorSearch {
     /// The successors that are being dialled, and their deadlines.
     probes: BTreeMap<NodeId, Instant>,
-    /// Those that this search has suspected.
+    /// The successors that this search has suspected.
     suspected: BTreeSet<NodeId>,
     width: usize,
     pause: Duration,
@@ -79,7 +79,7 @@ struct Search {
     paused: Option<(NodeId, Instant)>,
 }
 
-impl Default for Search {
+impl Default for SuccessorSearch {
     fn default() -> Self {
         Self {
             probes: BTreeMap::new(),
@@ -91,7 +91,7 @@ impl Default for Search {
     }
 }
 
-impl Search {
+impl SuccessorSearch {
     fn rest(&mut self, successor: NodeId, now: Instant) {
         *self = Self {
             pause: (self.pause * 2).min(LONGEST_PAUSE),
@@ -119,8 +119,8 @@ pub(crate) struct Membership {
     replica: Replica<Members>,
     /// The peers, as they described themselves in their greetings.
     peers: BTreeMap<NodeId, Arc<Description>>,
-    lost: BTreeMap<NodeId, Lost>,
-    search: Search,
+    lost: BTreeMap<NodeId, LostMember>,
+    search: SuccessorSearch,
     refute_at: Option<Instant>,
     /// Whether the successor may have changed.
     is_ring_changed: bool,
@@ -141,7 +141,7 @@ impl Membership {
             replica: Replica::sparse(members, me),
             peers: BTreeMap::new(),
             lost: BTreeMap::new(),
-            search: Search::default(),
+            search: SuccessorSearch::default(),
             refute_at: None,
             is_ring_changed: true,
             is_changed: false,
@@ -223,21 +223,26 @@ impl Membership {
     }
 
     /// Notes that a peer is gone.
-    pub(crate) fn peer_down(&mut self, node: NodeId, how: Parting, now: Instant) {
-        if how == Parting::Full && self.successors().next().is_some_and(|it| it.member.info.node == node) {
+    pub(crate) fn peer_down(&mut self, node: NodeId, how: DisconnectReason, now: Instant) {
+        if how == DisconnectReason::Full
+            && self.successors().next().is_some_and(|successor| successor.member.info.node == node)
+        {
             self.search.rest(node, now);
         }
         self.peers.remove(&node);
-        self.dial().disconnected(node, how == Parting::Full, now);
+        self.dial().disconnected(node, how == DisconnectReason::Full, now);
         self.watch.peer_down(node, now);
         self.replica.peer_down(node);
         if self.peers.is_empty() {
             self.replica.table.forget_live();
             (self.lost, self.search) = Default::default();
-        } else if let Some(known) = self.table().get(node).filter(|it| how == Parting::Broken && it.is_live())
+        } else if let Some(known) =
+            self.table().get(node).filter(|entry| how == DisconnectReason::Broken && entry.is_live())
         {
-            self.lost
-                .insert(node, Lost { revision: known.member.revision, suspect_at: Some(now + RECONNECT) });
+            self.lost.insert(
+                node,
+                LostMember { revision: known.member.revision, suspect_at: Some(now + RECONNECT) },
+            );
         }
         self.mark_changed();
     }
@@ -289,7 +294,10 @@ impl Membership {
             .checked_sub(*grace)
             .is_some_and(|overdue| replica.table.expire_due(|node| peers.contains_key(&node), overdue));
         lost.retain(|node, lost| {
-            replica.table.get(*node).is_some_and(|it| it.is_live() && it.member.revision <= lost.revision)
+            replica
+                .table
+                .get(*node)
+                .is_some_and(|entry| entry.is_live() && entry.member.revision <= lost.revision)
         });
         for (node, lost) in lost {
             if lost.suspect_at.take_if(|at| *at + *grace <= now).is_some() {
@@ -317,7 +325,8 @@ impl Membership {
         let table = &self.replica.table;
         if has_died {
             // A peer that had just sent something when it was suspected has not been pinged.
-            let dead = self.peers.keys().filter(|node| table.get(**node).is_some_and(|it| !it.is_live()));
+            let dead =
+                self.peers.keys().filter(|node| table.get(**node).is_some_and(|entry| !entry.is_live()));
             actions.extend(dead.filter(|node| self.watch.suspect(**node, now)).copied().map(Action::Ping));
         }
         self.is_dial_changed |=
@@ -455,19 +464,22 @@ impl Membership {
 
     /// Dials the members between this node and its next peer in the ring, and suspects those that do not answer.
     fn seek_successor(&mut self, now: Instant) {
-        let mut gap =
-            self.successors().take_while(|it| !self.peers.contains_key(&it.member.info.node)).peekable();
-        let Some(first) = gap.peek().map(|it| it.member.info.node).filter(|_| !self.peers.is_empty()) else {
+        let mut gap = self
+            .successors()
+            .take_while(|entry| !self.peers.contains_key(&entry.member.info.node))
+            .peekable();
+        let Some(first) = gap.peek().map(|entry| entry.member.info.node).filter(|_| !self.peers.is_empty())
+        else {
             drop(gap);
-            self.search = Search::default();
+            self.search = SuccessorSearch::default();
             return;
         };
         if self.search.paused.is_some_and(|(successor, until)| successor == first && now < until) {
             return;
         }
-        let is_open = |it: &&Entry| it.state == State::Alive && self.is_listed(it);
+        let is_open = |entry: &&Entry| entry.state == State::Alive && self.is_listed(entry);
         let open: Vec<_> =
-            gap.filter(is_open).take(2 * MAX_PROBES).map(|it| Arc::clone(&it.member)).collect();
+            gap.filter(is_open).take(2 * MAX_PROBES).map(|entry| Arc::clone(&entry.member)).collect();
         let Self { search, replica, dial, is_dial_changed, grace, .. } = self;
         if open.iter().any(|member| search.suspected.contains(&member.info.node)) {
             // A member that this node suspected has refuted the suspicion, so a firewall or a switch is in the way.
@@ -528,7 +540,7 @@ mod tests {
         let mut membership = Membership::new(Members::new(member(1)), now);
         membership.peer_up(&member(9), None, now);
         membership.peer_up(&member(5), None, now);
-        membership.peer_down(full, Parting::Full, now);
+        membership.peer_down(full, DisconnectReason::Full, now);
         let state_after_probe = |membership: &mut Membership, node, start| {
             membership.poll(start);
             membership.poll(start + PROBE_TIMEOUT);

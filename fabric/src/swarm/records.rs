@@ -65,10 +65,10 @@ pub struct NewRecord {
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 #[non_exhaustive]
 pub enum Succession {
-    /// Those with a higher counter, or with the same counter and a higher author. For records of which readers use
+    /// Records with a higher counter, or with the same counter and a higher author. For records of which readers use
     /// only the latest.
     Counter(u64),
-    /// Those that a live node wrote on the machine with this MAC address. For records about their author.
+    /// Records that a live node wrote on the machine with this MAC address. For records about their author.
     Machine([u8; 6]),
 }
 

@@ -134,12 +134,12 @@ struct Neighbour {
     /// Whether the neighbour's digest was equal to ours when that digest arrived.
     /// The neighbour sends what it has got since, or a new digest.
     agreed: bool,
-    /// Its digest at the last pull from it.
+    /// The neighbour's digest at the last pull from it.
     pulled: Option<u64>,
     last_pull: Option<Instant>,
     /// Whether the last pull brought only a part of what differs.
     partial: bool,
-    /// Its position in the queue for pulls. The neighbour goes to the end when it connects, and after each pull.
+    /// The neighbour's position in the queue for pulls. It goes to the end when it connects, and after each pull.
     ticket: u64,
     answer_after: Option<Instant>,
 }
@@ -289,7 +289,11 @@ impl<T: Replicated> Replica<T> {
         if let Some(me) = self.ring
             && self.settled_at.take_if(|at| *at <= now).is_some()
         {
-            let all = self.neighbours.iter().filter(|(_, it)| it.is_well_connected).map(|(node, _)| *node);
+            let all = self
+                .neighbours
+                .iter()
+                .filter(|(_, neighbour)| neighbour.is_well_connected)
+                .map(|(node, _)| *node);
             actions.push(Action::Send(self.thin_out(all.collect(), me), Message::Digest(self.digest())));
         }
         if let Some((node, since)) = self.pulling
@@ -322,7 +326,7 @@ impl<T: Replicated> Replica<T> {
 
     /// Whether there are neighbours, and this node has had the whole table of each since it connected.
     pub(crate) fn has_caught_up(&self) -> bool {
-        let is_pulled = |node| self.neighbours.get(&node).is_some_and(|it| it.pulled.is_some());
+        let is_pulled = |node| self.neighbours.get(&node).is_some_and(|neighbour| neighbour.pulled.is_some());
         !self.neighbours.is_empty()
             && self.pulling.is_none()
             && self.wanted().all(|(node, _)| is_pulled(node))
@@ -393,7 +397,7 @@ impl<T: Replicated> Replica<T> {
     /// Keeps [`FANOUT`] of the well connected nodes among `all`, and adds the successor of `me`.
     fn thin_out(&mut self, all: Vec<NodeId>, me: NodeId) -> Vec<NodeId> {
         let is_well_connected =
-            |node: &NodeId| self.neighbours.get(node).is_some_and(|it| it.is_well_connected);
+            |node: &NodeId| self.neighbours.get(node).is_some_and(|neighbour| neighbour.is_well_connected);
         let (mut many, mut chosen): (Vec<_>, Vec<_>) = all.into_iter().partition(is_well_connected);
         let ring = self.neighbours.range(me..).chain(self.neighbours.range(..me));
         let successor = ring.map(|(node, _)| *node).find(is_well_connected);

@@ -25,7 +25,7 @@ use tokio_util::sync::CancellationToken;
 
 use super::frame::{Frame, FrameError, Goodbye, Hello, LENGTH_LEN, MAX_FRAME, MAX_HELLO};
 use super::member::{Description, MemberError};
-use super::membership::Parting;
+use super::membership::DisconnectReason;
 use super::outbox::{Outbox, Outgoing, TooSlow};
 use super::pace::TokenBucket;
 use super::protocol::{FabricTag, ProtocolRange};
@@ -219,11 +219,11 @@ pub(crate) enum Ended {
 
 impl Ended {
     /// Returns what this says about the peer.
-    pub(crate) fn parting(&self) -> Parting {
+    pub(crate) fn disconnect_reason(&self) -> DisconnectReason {
         match self {
-            Self::Goodbye(Goodbye::Full) => Parting::Full,
-            Self::Cancelled => Parting::Dropped,
-            _ => Parting::Broken,
+            Self::Goodbye(Goodbye::Full) => DisconnectReason::Full,
+            Self::Cancelled => DisconnectReason::Dropped,
+            _ => DisconnectReason::Broken,
         }
     }
 

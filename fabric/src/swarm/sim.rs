@@ -162,11 +162,11 @@ impl Network {
 
     /// Cuts the power of a machine.
     pub fn power_off(&mut self, machine: usize) {
-        let Some(it) = self.machines.get_mut(machine) else { return };
-        it.boot += 1;
-        it.node = None;
-        it.wake_at = None;
-        it.paused_until = 0;
+        let Some(state) = self.machines.get_mut(machine) else { return };
+        state.boot += 1;
+        state.node = None;
+        state.wake_at = None;
+        state.paused_until = 0;
     }
 
     /// Shuts a machine down in order.
@@ -177,14 +177,14 @@ impl Network {
 
     /// Stops the node of a machine for a while. Its kernel keeps acknowledging what arrives.
     pub fn pause(&mut self, machine: usize, time: Duration) {
-        if let Some(it) = self.machines.get_mut(machine) {
-            it.paused_until = it.paused_until.max(self.now + micros(time));
+        if let Some(state) = self.machines.get_mut(machine) {
+            state.paused_until = state.paused_until.max(self.now + micros(time));
         }
     }
 
     /// Puts each machine into a part of the network. Packets pass only within a part.
     pub fn split(&mut self, part_of: impl Fn(usize) -> u8) {
-        self.machines.iter_mut().enumerate().for_each(|(machine, it)| it.part = part_of(machine));
+        self.machines.iter_mut().enumerate().for_each(|(machine, state)| state.part = part_of(machine));
     }
 
     /// Sets how many of a thousand packets are lost.
@@ -201,7 +201,7 @@ impl Network {
                 Event::Stop => return,
                 Event::Wake(machine) => self.wake(machine),
                 Event::Input { machine, boot, input } => {
-                    if self.machines.get(machine).is_some_and(|it| it.boot == boot) {
+                    if self.machines.get(machine).is_some_and(|machine| machine.boot == boot) {
                         self.give(machine, input);
                     }
                 }
@@ -243,7 +243,7 @@ impl Network {
     /// Whether `machine` lists the node as live.
     #[must_use]
     pub fn lists(&self, machine: usize, node: NodeId) -> bool {
-        self.node(machine).is_some_and(|it| it.members.is_live(node))
+        self.node(machine).is_some_and(|observer| observer.members.is_live(node))
     }
 
     /// Returns the digests of a machine's tables of members and of records.
@@ -274,7 +274,7 @@ impl Network {
     /// Returns the part of the network that a machine is in.
     #[must_use]
     pub fn part(&self, machine: usize) -> u8 {
-        self.machines.get(machine).map_or(0, |it| it.part)
+        self.machines.get(machine).map_or(0, |machine| machine.part)
     }
 
     /// Returns the machines that are on.
@@ -296,7 +296,7 @@ impl Network {
     /// Returns the bytes that a machine has sent, with headers and acknowledgements.
     #[must_use]
     pub fn sent(&self, machine: usize) -> u64 {
-        self.machines.get(machine).map_or(0, |it| it.sent)
+        self.machines.get(machine).map_or(0, |machine| machine.sent)
     }
 
     fn node(&self, machine: usize) -> Option<&Node> {
@@ -306,7 +306,7 @@ impl Network {
     fn listed(&self, machine: usize, fits: impl Fn(&MemberInfo) -> bool) -> Vec<usize> {
         let live = self.node(machine).into_iter().flat_map(|node| node.members.live());
         let mut all: Vec<_> =
-            live.filter(|it| fits(&it.info)).map(|it| machine_at(it.info.address)).collect();
+            live.filter(|member| fits(&member.info)).map(|member| machine_at(member.info.address)).collect();
         all.sort_unstable();
         all
     }
@@ -336,17 +336,22 @@ impl Network {
     fn power_on(&mut self, machine: usize, node: Node) {
         self.machines.resize_with(self.machines.len().max(machine + 1), Machine::default);
         self.power_off(machine);
-        if let Some(it) = self.machines.get_mut(machine) {
-            it.node = Some(Box::new(node));
-            it.wake_at = Some(self.now);
-            it.due = self.now;
+        if let Some(state) = self.machines.get_mut(machine) {
+            state.node = Some(Box::new(node));
+            state.wake_at = Some(self.now);
+            state.due = self.now;
         }
         self.queue.push(self.now, Event::Wake(machine));
     }
 
     fn wake(&mut self, machine: usize) {
         let now = self.now;
-        if self.machines.get_mut(machine).and_then(|it| it.wake_at.take_if(|at| *at <= now)).is_some() {
+        if self
+            .machines
+            .get_mut(machine)
+            .and_then(|machine| machine.wake_at.take_if(|at| *at <= now))
+            .is_some()
+        {
             self.give(machine, Input::Time);
         }
     }
@@ -354,19 +359,19 @@ impl Network {
     /// Lets the node of a machine handle an input, now or after its pause.
     fn give(&mut self, machine: usize, input: Input) {
         let now = self.instant();
-        let Some(it) = self.machines.get_mut(machine) else { return };
-        let Some(node) = &mut it.node else { return };
-        if self.now < it.paused_until {
-            return self.queue.push(it.paused_until, Event::Input { machine, boot: it.boot, input });
+        let Some(state) = self.machines.get_mut(machine) else { return };
+        let Some(node) = &mut state.node else { return };
+        if self.now < state.paused_until {
+            return self.queue.push(state.paused_until, Event::Input { machine, boot: state.boot, input });
         }
-        node.members.woke(self.start + Duration::from_micros(it.due), now);
+        node.members.woke(self.start + Duration::from_micros(state.due), now);
         let has_acted = matches!(input, Input::Time);
         let outputs = node.handle(input, now);
         let deadline = if has_acted { node.next_deadline(now) } else { now + ACT_AFTER };
         let wake_at = micros(deadline - self.start).max(self.now + 1);
-        if it.wake_at.is_none_or(|at| wake_at < at) {
-            it.wake_at = Some(wake_at);
-            it.due = wake_at;
+        if state.wake_at.is_none_or(|at| wake_at < at) {
+            state.wake_at = Some(wake_at);
+            state.due = wake_at;
             self.queue.push(wake_at, Event::Wake(machine));
         }
         for output in outputs {

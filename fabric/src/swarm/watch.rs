@@ -38,7 +38,7 @@ const MISSED: Duration = BEAT.saturating_add(Duration::from_secs(2));
 const IDLE: Duration = Duration::from_secs(240);
 /// Interval at which a node at rest sends those pings together.
 const ROUND: Duration = Duration::from_secs(60);
-/// The same as [`IDLE`] if it is the peer's turn, which has had its round by then.
+/// Replaces [`IDLE`] if it is the peer's turn to ping: the peer has had its round by then.
 const IDLE_OUT_OF_TURN: Duration = IDLE.saturating_add(ROUND).saturating_add(ANSWER_WITHIN);
 /// Time without an answer after which the watcher reports a suspect.
 const SUSPECT_AFTER: Duration = Duration::from_millis(1500);
@@ -232,7 +232,9 @@ impl Watch {
         let after = self.peers.range(self.me..).chain(self.peers.range(..self.me));
         let in_ring = after.clone().find(|(_, peer)| peer.is_in_ring).map(|(node, _)| *node);
         let watched: Vec<_> = after.take(WATCHED).map(|(node, _)| *node).collect();
-        move |node| if in_ring == Some(*node) { Some(0) } else { watched.iter().position(|it| it == node) }
+        move |node| {
+            if in_ring == Some(*node) { Some(0) } else { watched.iter().position(|peer| peer == node) }
+        }
     }
 }
 

@@ -1,4 +1,4 @@
-//! Passes, with which a node proves its id to one that is not its peer, and has therefore given it no token.
+//! Passes: credentials with which a node proves its id to a server that is not its peer, and so has issued it no token.
 //!
 //! A pass is the client's public key and its signature of the server's id. The client sends it only over TLS to that
 //! server, and no other node accepts it. So it needs neither a challenge nor a date.

@@ -17,7 +17,7 @@ pub(super) fn provider() -> Arc<CryptoProvider> {
         cipher_suites: cipher_suites(has_aes()),
         kx_groups: vec![kx_group::X25519],
         signature_verification_algorithms: WebPkiSupportedAlgorithms { all: &[], mapping: &[] },
-        secure_random: &System,
+        secure_random: &SystemRandom,
         key_provider: &NoFiles,
     })
 }
@@ -49,9 +49,9 @@ fn has_aes() -> bool {
 }
 
 #[derive(Debug)]
-struct System;
+struct SystemRandom;
 
-impl SecureRandom for System {
+impl SecureRandom for SystemRandom {
     fn fill(&self, bytes: &mut [u8]) -> Result<(), GetRandomFailed> {
         getrandom::fill(bytes).map_err(|_| GetRandomFailed)
     }

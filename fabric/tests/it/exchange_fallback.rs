@@ -21,7 +21,7 @@ use crate::exchange_support::{TIMEOUT, Wire, deserted, key, noise};
 use crate::swarm_support::{Node, nodes_around_one, two_peers};
 
 fn over_the_swarm(asker: &Node, holder: &Node, behaviour: Behaviour) -> Arc<dyn ChunkSource> {
-    let window = behaviour.patience(Duration::from_secs(1));
+    let window = behaviour.client_timeout(Duration::from_secs(1));
     Arc::new(BulkSource::new(asker.handle.clone(), holder.id()).with_window(window))
 }
 

@@ -21,10 +21,10 @@ const TOKEN: &str = "0123456789abcdef";
 struct Https(NodeKey);
 
 fn source(address: SocketAddr, key: NodePublicKey, token: &str) -> HttpSource {
-    patient_source(address, key, token, TIMEOUT)
+    source_with_timeout(address, key, token, TIMEOUT)
 }
 
-fn patient_source(address: SocketAddr, key: NodePublicKey, token: &str, stall: Duration) -> HttpSource {
+fn source_with_timeout(address: SocketAddr, key: NodePublicKey, token: &str, stall: Duration) -> HttpSource {
     let private = TlsAccess { secure: Arc::new(TlsClient::new(key).unwrap()), token: token.into() };
     HttpSource::with_timeouts(address, Some(private), HttpTimeouts { stall, ..HttpTimeouts::default() })
 }
@@ -33,8 +33,8 @@ fn patient_source(address: SocketAddr, key: NodePublicKey, token: &str, stall: D
 impl Transport for Https {
     async fn peer(&self, store: Store, behaviour: Behaviour) -> (Arc<dyn ChunkSource>, Box<dyn Send>) {
         let server = Server::start_private(store, behaviour, TlsServer::new(&self.0).unwrap(), TOKEN).await;
-        let stall = behaviour.patience(Duration::from_millis(500));
-        (Arc::new(patient_source(server.address(), self.0.public(), TOKEN, stall)), Box::new(server))
+        let stall = behaviour.client_timeout(Duration::from_millis(500));
+        (Arc::new(source_with_timeout(server.address(), self.0.public(), TOKEN, stall)), Box::new(server))
     }
 
     async fn nobody(&self) -> Arc<dyn ChunkSource> {

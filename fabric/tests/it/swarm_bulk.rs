@@ -23,7 +23,7 @@ impl Transport for OverTheSwarm {
         let (asker, holder) = two_peers().await;
         holder.handle.serve_bulk(Arc::new(Reader(store, behaviour)));
         let source = BulkSource::new(asker.handle.clone(), holder.id())
-            .with_window(behaviour.patience(Duration::from_secs(1)));
+            .with_window(behaviour.client_timeout(Duration::from_secs(1)));
         (Arc::new(source), Box::new((asker, holder)))
     }
 

@@ -82,7 +82,7 @@ async fn the_fabric_survives_the_loss_of_the_common_first_peer() {
     }
 }
 
-/// It is random which of the two connections closes and which messages are lost with it.
+/// Chance decides which of the two connections closes, and which messages are lost with it.
 #[tokio::test]
 async fn heads_survive_the_choice_between_two_connections() {
     let pair = async || {

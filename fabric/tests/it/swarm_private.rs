@@ -1,4 +1,4 @@
-//! A private fabric: members connect, strangers wait, withdrawn members stay out.
+//! A private fabric: members connect, unknown hosts wait, withdrawn members stay out.
 
 use std::net::SocketAddr;
 
@@ -63,27 +63,27 @@ async fn a_stranger_gets_nothing_until_it_is_admitted() {
     let two = member("two", &[one.address()]).await;
     one.until_peer(two.id()).await;
     let object = one.objects.put(b"a signed release");
-    let stranger = node(&NodeKey::generate(), vec![], &[one.address(), two.address()]).await;
-    let id = stranger.id();
+    let outsider = node(&NodeKey::generate(), vec![], &[one.address(), two.address()]).await;
+    let id = outsider.id();
     one.until_event("the request", |event| requested(event, id)).await;
     two.until_event("the request", |event| requested(event, id)).await;
-    stranger.until_event("the answer", |event| refused(event, Refusal::NotAdmitted)).await;
+    outsider.until_event("the answer", |event| refused(event, Refusal::NotAdmitted)).await;
     assert_eq!(one.handle.waiting().iter().map(|waiting| waiting.node).collect::<Vec<_>>(), [id]);
-    assert!(!stranger.handle.is_admitted() && stranger.handle.peers().is_empty());
-    assert!(stranger.handle.object(object, None).await.is_err());
+    assert!(!outsider.handle.is_admitted() && outsider.handle.peers().is_empty());
+    assert!(outsider.handle.object(object, None).await.is_err());
     assert_eq!(
-        (stranger.handle.members().len(), stranger.handle.heads(|heads| heads.signed().count())),
+        (outsider.handle.members().len(), outsider.handle.heads(|heads| heads.signed().count())),
         (1, 0)
     );
     assert_eq!(one.handle.members().len(), 2);
 
     two.handle.put_heads(&[membership("three", Some(id), 1)]).await.unwrap();
-    stranger.until_peer(one.id()).await;
-    stranger.until_peer(two.id()).await;
-    assert_eq!(stranger.handle.object(object, None).await.unwrap(), "a signed release");
+    outsider.until_peer(one.id()).await;
+    outsider.until_peer(two.id()).await;
+    assert_eq!(outsider.handle.object(object, None).await.unwrap(), "a signed release");
     one.until_members(&[one.id(), two.id(), id]).await;
-    assert!(stranger.handle.is_admitted() && one.handle.waiting().is_empty());
-    for node in [one, two, stranger] {
+    assert!(outsider.handle.is_admitted() && one.handle.waiting().is_empty());
+    for node in [one, two, outsider] {
         node.stop().await;
     }
 }

@@ -64,7 +64,7 @@ async fn records_reach_all_nodes_and_new_ones() {
         until_records(node, 1, &expected).await;
     }
     put(&nodes[3], 1, vec![0], b"newer".to_vec()).await;
-    let changed = expected.iter_mut().find(|it| (it.0, it.1[0]) == (nodes[3].id(), 0)).unwrap();
+    let changed = expected.iter_mut().find(|record| (record.0, record.1[0]) == (nodes[3].id(), 0)).unwrap();
     changed.2 = b"newer".to_vec();
     for node in &nodes {
         until_records(node, 1, &expected).await;

@@ -57,7 +57,7 @@ impl Network {
     fn until(&mut self, limit: Duration, wrong: impl Fn(&Self, usize) -> Option<String>) -> Duration {
         let start = self.now();
         while let Some((machine, what)) =
-            self.running().into_iter().find_map(|it| Some((it, wrong(self, it)?)))
+            self.running().into_iter().find_map(|machine| Some((machine, wrong(self, machine)?)))
         {
             assert!(self.now() < start + limit, "after {limit:?}, machine {machine} {what}");
             self.run_for(STEP);
@@ -72,7 +72,7 @@ impl Network {
             let live = network.live(machine);
             let mut truth = network.running();
             truth.retain(|other| network.part(*other) == network.part(machine));
-            let times = |all: &[usize], other: usize| all.iter().filter(|it| **it == other).count();
+            let times = |all: &[usize], other: usize| all.iter().filter(|listed| **listed == other).count();
             let wrong =
                 live.iter().chain(&truth).filter(|other| times(&live, **other) != times(&truth, **other));
             (live != truth).then(|| format!("is wrong about {:?}", wrong.collect::<BTreeSet<_>>()))

@@ -21,7 +21,7 @@ async fn until_member(bystander: &Node, node: &Node) {
     let wait = async {
         loop {
             let event = bystander.next_event();
-            let has_record = bystander.handle.records(1).await.iter().any(|it| it.value == record.value);
+            let has_record = bystander.handle.records(1).await.iter().any(|held| held.value == record.value);
             if has_record && bystander.handle.members().iter().any(|member| member.swarm_port == port) {
                 return;
             }

@@ -78,8 +78,9 @@ fn references_of_statements_are_listed_and_unsigned_objects_have_none() {
 fn every_changed_byte_and_every_truncation_is_refused() {
     let root = root(1);
     let signed = Signed::sign(&operator(&root, 2), &release(7)).unwrap();
-    let accepted =
-        |bytes: &[u8]| SignedRelease::decode(bytes).and_then(|it| it.verify(&root.public())).is_ok();
+    let accepted = |bytes: &[u8]| {
+        SignedRelease::decode(bytes).and_then(|decoded| decoded.verify(&root.public())).is_ok()
+    };
     assert!(accepted(signed.bytes()));
     for at in 0..signed.bytes().len() {
         for mask in [0x01, 0x80, 0xff] {

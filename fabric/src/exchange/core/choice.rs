@@ -11,7 +11,7 @@ use super::view::View;
 
 /// The circumstances of a request.
 #[derive(Debug, Clone, Copy)]
-pub(super) struct Asking {
+pub(super) struct RequestContext {
     /// A random number, which decides between equally rare cells.
     pub(super) random: u32,
     /// Most bytes, unless the neighbour has offered more at once.
@@ -24,7 +24,7 @@ pub(super) struct Asking {
 
 impl Blob {
     /// Returns the cells to request from `neighbour`. Marks it as exhausted if it holds nothing that is needed.
-    pub(super) fn choose(&mut self, neighbour: NeighbourId, asking: Asking) -> Option<Range<u32>> {
+    pub(super) fn choose(&mut self, neighbour: NeighbourId, context: RequestContext) -> Option<Range<u32>> {
         let fetch = self.fetch.as_ref()?;
         let view = self.views.get_mut(&neighbour)?;
         let grid = &*self.grid;
@@ -33,7 +33,7 @@ impl Blob {
             Some(imports) => imports.all_near(),
             None => &self.holders,
         };
-        let imports = self.imports.as_ref().filter(|_| view.far && !asking.starving);
+        let imports = self.imports.as_ref().filter(|_| view.far && !context.starving);
         let any = Picker {
             missing: &fetch.missing,
             busy: &fetch.busy,
@@ -44,7 +44,7 @@ impl Blob {
             among: None,
         };
         let length = |cells: Range<u32>| grid.length_of(grid.chunks_of(cells));
-        if view.governed && !asking.starving {
+        if view.governed && !context.starving {
             if let Some(cell) = std::iter::from_fn(|| view.offers.pop_front()).find(|&cell| any.allows(cell))
             {
                 let mut end = cell + 1;
@@ -57,7 +57,7 @@ impl Blob {
             }
         } else {
             let picker = Picker { only: imports.map(|imports| imports.eligible()), ..any };
-            let start = asking.random % grid.cells().max(1);
+            let start = context.random % grid.cells().max(1);
             let first = Picker { window: self.first.clone(), ..picker.clone() };
             let first = (!self.first.is_empty()).then(|| first.rarest(start)).flatten();
             let early = self.early.as_ref().map(|cells| Picker { among: Some(cells), ..picker.clone() });
@@ -69,9 +69,9 @@ impl Blob {
             });
             if let Some((cell, picker)) = chosen {
                 let cells =
-                    picker.stripe_around(cell, |cells| !view.governed && length(cells) <= asking.limit);
+                    picker.stripe_around(cell, |cells| !view.governed && length(cells) <= context.limit);
                 let supplies = |other: &View| !other.opened && !other.failing && other.cells.has(cell);
-                return (!(asking.spares && self.views.values().any(supplies))).then_some(cells);
+                return (!(context.spares && self.views.values().any(supplies))).then_some(cells);
             }
         }
         // Cells that no neighbour holds whole can still be fetched in parts.

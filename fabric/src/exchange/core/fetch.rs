@@ -15,7 +15,7 @@ use crate::id::BlobId;
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct RequestId(pub u64);
 
-/// The state of one fetch. The requests themselves are [`Flight`]s, kept for all blobs together.
+/// The state of one fetch. The requests themselves are [`InFlightRequest`]s, kept for all blobs together.
 #[derive(Debug)]
 pub(crate) struct FetchState {
     /// Cells that are not complete.
@@ -91,7 +91,7 @@ impl FetchState {
 
 /// A request under way.
 #[derive(Debug, Clone)]
-pub(crate) struct Flight {
+pub(crate) struct InFlightRequest {
     pub(crate) neighbour: NeighbourId,
     pub(crate) blob: BlobId,
     pub(crate) cells: Range<u32>,
@@ -104,7 +104,7 @@ pub(crate) struct Flight {
     pub(crate) deadline: Time,
 }
 
-impl Flight {
+impl InFlightRequest {
     /// Returns when its cells may be requested from another peer, if no request may take longer than `overdue_after`.
     pub(crate) fn late_at(&self, overdue_after: Duration) -> Time {
         self.expected.min(self.asked + overdue_after)

@@ -1,4 +1,5 @@
-//! Governs a flash crowd: the seeder gives every neighbour different cells until one copy is out.
+//! Super-seeding: when many nodes (the *crowd*) fetch a blob at once, the seeder offers each of them different cells
+//! until it has sent one whole copy. The code calls this *governing*.
 //!
 //! While the crowd wants more than the seeder can send, each byte that it sends twice delays the last node. So it
 //! offers each cell to one neighbour, which then serves it to the others. When every cell has been announced by the
@@ -51,7 +52,7 @@ const MIN_HOP: Duration = Duration::from_millis(500);
 /// Number of stuck stripes or ignored offers after which a neighbour gets no more offers.
 const MAX_FAULTS: u32 = 4;
 /// The timeouts of offers and of stuck cells are also at least this multiple of the average delay.
-const TIMEOUT: u32 = 6;
+const TIMEOUT_FACTOR: u32 = 6;
 
 /// A neighbour in the crowd: its cells and its rack.
 #[derive(Debug, Clone, Copy)]
@@ -71,21 +72,22 @@ pub(crate) struct Governor {
 #[derive(Debug)]
 struct Active {
     /// Cells to offer, in random order; lost cells come first.
-    fresh: VecDeque<u32>,
+    to_offer: VecDeque<u32>,
     /// The seed of that order, and the number of adjacent cells that it keeps together.
     order: u64,
     block: u32,
     /// Cells offered and not announced yet: to which neighbour and when.
-    given: BTreeMap<u32, (NeighbourId, Time)>,
+    pending: BTreeMap<u32, (NeighbourId, Time)>,
     /// When each neighbour last got an offer. They take turns, so that all uplinks carry the same.
-    offered: BTreeMap<NeighbourId, Time>,
+    last_offer_at: BTreeMap<NeighbourId, Time>,
     /// Offered cells under way for each neighbour that knows it is governed.
     load: BTreeMap<NeighbourId, u32>,
     /// Cells that the crowd holds.
     out: Bitfield,
     /// Cells that only one neighbour holds: that neighbour, and since when.
     single: BTreeMap<u32, (NeighbourId, Time)>,
-    /// The same for cells that have waited too long and were not offered again yet. They do not count as out.
+    /// Cells that only one neighbour has held for too long, and that were not offered again yet: that neighbour, and
+    /// since when. They do not count as held by the crowd.
     stuck: BTreeMap<u32, (NeighbourId, Time)>,
     /// Cells offered to each rack so far.
     racks: BTreeMap<u64, u32>,
@@ -94,7 +96,7 @@ struct Active {
     /// Since when there are cells to offer and nobody to offer them to.
     blocked: Option<Time>,
     /// Time from the first holder of a cell to the second, smoothed.
-    hop: Duration,
+    hop_time: Duration,
     now: Time,
     /// Cells per second that reach the crowd, smoothed.
     pace: u64,
@@ -132,11 +134,11 @@ impl Governor {
             return;
         }
         self.active = Some(Active {
-            fresh: out.complement().iter().collect(),
+            to_offer: out.complement().iter().collect(),
             order: rng.next(),
             block: 0,
-            given: BTreeMap::new(),
-            offered: BTreeMap::new(),
+            pending: BTreeMap::new(),
+            last_offer_at: BTreeMap::new(),
             load: BTreeMap::new(),
             out,
             single: BTreeMap::new(),
@@ -144,7 +146,7 @@ impl Governor {
             racks: BTreeMap::new(),
             faults: BTreeMap::new(),
             blocked: None,
-            hop: Duration::ZERO,
+            hop_time: Duration::ZERO,
             now,
             pace: 0,
             delay: Duration::ZERO,
@@ -178,7 +180,7 @@ impl Governor {
         {
             active.single.remove(&cell);
             active.faults.entry(first).or_default().stuck = 0;
-            active.hop = smooth(active.hop, active.now - since);
+            active.hop_time = smooth(active.hop_time, active.now - since);
         }
         self.done |= active.out.is_full();
     }
@@ -186,17 +188,17 @@ impl Governor {
     /// Offers the cells of `neighbour`, which is gone, to others.
     pub(crate) fn lost(&mut self, neighbour: NeighbourId) {
         let Some(active) = &mut self.active else { return };
-        active.offered.remove(&neighbour);
+        active.last_offer_at.remove(&neighbour);
         active.load.remove(&neighbour);
         active.faults.remove(&neighbour);
         for (cell, _) in active.stuck.extract_if(.., |_, (holder, _)| *holder == neighbour) {
-            active.fresh.push_front(cell);
+            active.to_offer.push_front(cell);
         }
         let back: Vec<u32> =
-            active.given.iter().filter(|(_, given)| given.0 == neighbour).map(|(&cell, _)| cell).collect();
+            active.pending.iter().filter(|(_, offer)| offer.0 == neighbour).map(|(&cell, _)| cell).collect();
         for cell in back {
-            active.given.remove(&cell);
-            active.fresh.push_front(cell);
+            active.pending.remove(&cell);
+            active.to_offer.push_front(cell);
         }
     }
 
@@ -207,7 +209,7 @@ impl Governor {
         let lost: Vec<u32> = active.out.iter().filter(|&cell| !out.has(cell)).collect();
         for cell in lost {
             active.out.remove(cell);
-            active.fresh.push_front(cell);
+            active.to_offer.push_front(cell);
         }
     }
 
@@ -235,7 +237,7 @@ impl Governor {
         let rate = Some(bytes(active.pace));
         let has_racks = active.racks.len() > 1;
         let partners = tempo::fan_out(rate, crowd.len(), has_racks);
-        let tempo = Tempo::new(grid, rate, bytes(active.fresh.len() as u64), partners);
+        let tempo = Tempo::new(grid, rate, bytes(active.to_offer.len() as u64), partners);
         active.unstick(now, early, tempo::stretch(MIN_HOP, active.best_rate));
         for &neighbour in crowd.keys() {
             if let std::collections::btree_map::Entry::Vacant(entry) = active.load.entry(neighbour) {
@@ -243,26 +245,27 @@ impl Governor {
                 offers.insert(neighbour, Vec::new());
             }
         }
-        let trusted = crowd.keys().filter(|&&neighbour| active.most(neighbour) > 0).count();
+        let trusted = crowd.keys().filter(|&&neighbour| active.max_stripes(neighbour) > 0).count();
         let ahead = u32::try_from(tempo.offered(has_racks) / grid.cell_bytes()).unwrap_or(u32::MAX);
         let stripe = tempo.stripe();
         let limit = limit(trusted.min(partners), stripe, ahead);
         active.arrange(stripe, early);
         let lacks =
             |neighbour, cell| crowd.get(&neighbour).is_some_and(|fetcher| !fetcher.view.cells.has(cell));
-        while active.given.len() < limit as usize {
-            let Some(cell) = active.next_fresh() else { break };
+        while active.pending.len() < limit as usize {
+            let Some(cell) = active.next_to_offer() else { break };
             let willing = active.load.iter().filter(|&(&neighbour, &load)| {
-                load < active.most(neighbour) * stripe && lacks(neighbour, cell)
+                load < active.max_stripes(neighbour) * stripe && lacks(neighbour, cell)
             });
             let rack = |neighbour| crowd.get(&neighbour).map_or(0, |fetcher| fetcher.rack);
-            let given = |neighbour| active.racks.get(&rack(neighbour)).copied().unwrap_or(0);
-            let next = willing
-                .min_by_key(|&(&neighbour, &load)| (given(neighbour), load, active.offered.get(&neighbour)));
+            let offered_to_rack = |neighbour| active.racks.get(&rack(neighbour)).copied().unwrap_or(0);
+            let next = willing.min_by_key(|&(&neighbour, &load)| {
+                (offered_to_rack(neighbour), load, active.last_offer_at.get(&neighbour))
+            });
             let Some(neighbour) = next.map(|(&neighbour, _)| neighbour) else {
-                active.fresh.push_front(cell);
+                active.to_offer.push_front(cell);
                 let since = *active.blocked.get_or_insert(now);
-                self.done = active.given.is_empty() || now - since >= MIN_TIMEOUT;
+                self.done = active.pending.is_empty() || now - since >= MIN_TIMEOUT;
                 return offers;
             };
             let cells = active.give(now, neighbour, cell..cell + stripe, |cell| lacks(neighbour, cell));
@@ -276,13 +279,13 @@ impl Governor {
     /// Returns when the oldest offer expires, or governing ends because no neighbour may get offers.
     pub(crate) fn deadline(&self) -> Option<Time> {
         let active = self.active.as_ref()?;
-        let oldest = active.given.values().map(|given| given.1 + active.patience()).min();
+        let oldest = active.pending.values().map(|offer| offer.1 + active.offer_timeout()).min();
         oldest.into_iter().chain(active.blocked.map(|since| since + MIN_TIMEOUT)).min()
     }
 }
 
 impl Active {
-    /// Shuffles the fresh cells: in blocks for stripes of several cells, else one by one.
+    /// Shuffles the cells to offer: in blocks for stripes of several cells, else one by one.
     ///
     /// Among equally rare cells a node picks the first after a random one. Where the cells under way are adjacent, most
     /// nodes pick the same, and the others spread late: 400 simulated nodes in racks take 3 per cent longer.
@@ -292,7 +295,7 @@ impl Active {
         if std::mem::replace(&mut self.block, block) != block {
             let is_late = |cell| early.is_none_or(|early| !early.has(cell));
             let place = |&cell: &u32| (is_late(cell), rank(self.order, cell / block), cell);
-            self.fresh.make_contiguous().sort_by_cached_key(place);
+            self.to_offer.make_contiguous().sort_by_cached_key(place);
         }
     }
 
@@ -306,31 +309,31 @@ impl Active {
     ) -> Range<u32> {
         let mut end = cells.start + 1;
         let joins = |next: u32, end| next == end && end < cells.end && !self.out.has(end) && lacks(end);
-        while self.fresh.pop_front_if(|next| joins(*next, end)).is_some() {
+        while self.to_offer.pop_front_if(|next| joins(*next, end)).is_some() {
             end += 1;
         }
-        self.given.extend((cells.start..end).map(|cell| (cell, (neighbour, now))));
+        self.pending.extend((cells.start..end).map(|cell| (cell, (neighbour, now))));
         *self.load.entry(neighbour).or_default() += end - cells.start;
-        self.offered.insert(neighbour, now);
+        self.last_offer_at.insert(neighbour, now);
         cells.start..end
     }
 
     /// Returns how many stripes `neighbour` may have under way.
-    fn most(&self, neighbour: NeighbourId) -> u32 {
+    fn max_stripes(&self, neighbour: NeighbourId) -> u32 {
         let faults = self.faults.get(&neighbour).map_or(0, |faults| faults.stuck.max(faults.ignored));
         if faults < MAX_FAULTS { MAX_FOR_ONE } else { 0 }
     }
 
-    fn patience(&self) -> Duration {
-        self.delay.saturating_mul(TIMEOUT).max(tempo::stretch(MIN_TIMEOUT, self.best_rate))
+    fn offer_timeout(&self) -> Duration {
+        self.delay.saturating_mul(TIMEOUT_FACTOR).max(tempo::stretch(MIN_TIMEOUT, self.best_rate))
     }
 
-    fn next_fresh(&mut self) -> Option<u32> {
+    fn next_to_offer(&mut self) -> Option<u32> {
         loop {
-            if self.fresh.is_empty() {
-                self.fresh.extend(std::mem::take(&mut self.stuck).into_keys());
+            if self.to_offer.is_empty() {
+                self.to_offer.extend(std::mem::take(&mut self.stuck).into_keys());
             }
-            let cell = self.fresh.pop_front()?;
+            let cell = self.to_offer.pop_front()?;
             if !self.out.has(cell) {
                 return Some(cell);
             }
@@ -339,14 +342,14 @@ impl Active {
 
     /// Finds stuck cells. Machines wait for the `early` ones, so those are offered again at once.
     fn unstick(&mut self, now: Time, early: Option<&Bitfield>, least_wait: Duration) {
-        let wait = self.hop.saturating_mul(TIMEOUT).max(least_wait);
+        let wait = self.hop_time.saturating_mul(TIMEOUT_FACTOR).max(least_wait);
         let stuck: Vec<_> = self.single.extract_if(.., |_, (_, since)| now - *since >= wait).collect();
         // Descending, so that a stripe is offered again in one piece.
         let mut previous = None;
         for (cell, (neighbour, since)) in stuck.into_iter().rev() {
             self.out.remove(cell);
             if early.is_some_and(|early| early.has(cell)) {
-                self.fresh.push_front(cell);
+                self.to_offer.push_front(cell);
             } else {
                 self.stuck.insert(cell, (neighbour, since));
             }
@@ -358,19 +361,19 @@ impl Active {
     /// Removes offers that were taken, takes back those that waited too long, and measures the pace.
     fn settle(&mut self, now: Time) {
         self.now = now;
-        let patience = self.patience();
+        let timeout = self.offer_timeout();
         let out = &self.out;
-        let mut over = Vec::new();
-        for (&cell, &(neighbour, at)) in &self.given {
+        let mut settled = Vec::new();
+        for (&cell, &(neighbour, at)) in &self.pending {
             if out.has(cell) {
-                over.push((cell, neighbour, Some(now - at)));
-            } else if now - at >= patience {
-                over.push((cell, neighbour, None));
+                settled.push((cell, neighbour, Some(now - at)));
+            } else if now - at >= timeout {
+                settled.push((cell, neighbour, None));
             }
         }
         let mut next_of_stripe = None;
-        for (cell, neighbour, delay) in over {
-            self.given.remove(&cell);
+        for (cell, neighbour, delay) in settled {
+            self.pending.remove(&cell);
             if let Some(load) = self.load.get_mut(&neighbour) {
                 *load = load.saturating_sub(1);
             }
@@ -384,7 +387,7 @@ impl Active {
                     let is_new_stripe =
                         next_of_stripe.replace((cell + 1, neighbour)) != Some((cell, neighbour));
                     faults.ignored += u32::from(is_new_stripe);
-                    self.fresh.push_back(cell);
+                    self.to_offer.push_back(cell);
                 }
             }
         }
@@ -474,7 +477,7 @@ mod tests {
         let mut active = Active { pace: 200, ..governor.active.unwrap() };
         for (stripe, expected) in [(4, 1984..2048), (1, 0..20), (2, 1984..2048)] {
             active.arrange(stripe, None);
-            let pairs = active.fresh.iter().zip(active.fresh.iter().skip(1));
+            let pairs = active.to_offer.iter().zip(active.to_offer.iter().skip(1));
             let adjacent = pairs.filter(|&(&cell, &next)| cell + 1 == next).count();
             assert!(expected.contains(&adjacent), "{adjacent} adjacent cells with stripes of {stripe}");
         }

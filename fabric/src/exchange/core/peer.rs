@@ -43,7 +43,7 @@ const MAX_WORK: u64 = 2_000_000;
 
 /// The state of a fetch that determines how much may be requested from one neighbour.
 #[derive(Debug, Clone, Copy)]
-pub(crate) struct Work {
+pub(crate) struct Workload {
     /// Mean bytes of a cell, and of a stripe.
     pub(crate) cell: u64,
     pub(crate) stripe: u64,
@@ -59,7 +59,7 @@ pub(crate) struct Work {
     pub(crate) behind: bool,
 }
 
-impl Work {
+impl Workload {
     /// Returns the bytes that each neighbour would send if all were equal.
     /// None gets requests for more at once, so that the last bytes do not all depend on one neighbour.
     fn fair_part(&self) -> u64 {
@@ -122,7 +122,7 @@ impl Peer {
     }
 
     /// Whether another request may go to it now, for cells that it `offered` or for any.
-    pub(crate) fn takes_more(&self, now: Time, work: &Work, offered: bool) -> bool {
+    pub(crate) fn takes_more(&self, now: Time, work: &Workload, offered: bool) -> bool {
         let least = if offered && self.failures == 0 { OFFERED_DEPTH } else { 0 };
         // Request no more than the peer has sent so far: the queue of an idle link takes the first bytes at once, and
         // makes a peer look a hundred times as fast as it is.
@@ -143,7 +143,7 @@ impl Peer {
         self.requests == 0 && self.ready(now) && !is_slow
     }
 
-    fn depth(&self, work: &Work) -> u32 {
+    fn depth(&self, work: &Workload) -> u32 {
         if self.failures > 0 {
             return 1;
         }
@@ -155,7 +155,7 @@ impl Peer {
     }
 
     /// Returns the maximum size in bytes of one request to it.
-    pub(crate) fn request_size(&self, work: &Work) -> u64 {
+    pub(crate) fn request_size(&self, work: &Workload) -> u64 {
         // Cells differ in size, and a stripe should not be split for that.
         let stripe = work.stripe + work.cell / 2;
         self.worth(work, REQUEST_TIME).min(work.fair_part() / 2).max(stripe).min(super::grid::MAX_CELL)
@@ -163,7 +163,7 @@ impl Peer {
 
     /// Returns the bytes that it can send in `time`: at its own speed, or at its part of the speed of all,
     /// because a peer that gets few requests seems slow.
-    fn worth(&self, work: &Work, time: Duration) -> u64 {
+    fn worth(&self, work: &Workload, time: Duration) -> u64 {
         let part = work.rate / u64::from(work.suppliers.max(1));
         let worth = amount_in(time, self.rate.per_second().unwrap_or(0).max(part));
         // As in `takes_more`.

@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 use std::time::Duration;
 
 use super::blob::Blob;
-use super::fetch::{FetchState, Flight, RequestId};
+use super::fetch::{FetchState, InFlightRequest, RequestId};
 use super::peer::{NeighbourId, Peer};
 use super::schedule::STARVING;
 use super::time::Time;
@@ -107,7 +107,7 @@ impl Core {
         !complete.is_empty()
     }
 
-    fn delivered(&mut self, now: Time, flight: &Flight) {
+    fn delivered(&mut self, now: Time, flight: &InFlightRequest) {
         self.rate.received(now, flight.bytes);
         let Some(peer) = self.peers.get_mut(&flight.neighbour) else { return };
         peer.delivered(now, flight.bytes);
@@ -117,7 +117,7 @@ impl Core {
         self.note_crawling(now, flight);
     }
 
-    fn failed(&mut self, now: Time, id: RequestId, flight: &Flight, failure: Failure) {
+    fn failed(&mut self, now: Time, id: RequestId, flight: &InFlightRequest, failure: Failure) {
         let Some(peer) = self.peers.get_mut(&flight.neighbour) else { return };
         let key = peer.key;
         let neighbour = flight.neighbour;
@@ -176,7 +176,7 @@ impl Core {
     }
 
     /// Removes a request from all counts.
-    fn remove_flight(&mut self, id: RequestId) -> Option<Flight> {
+    fn remove_flight(&mut self, id: RequestId) -> Option<InFlightRequest> {
         let flight = self.flights.remove(&id)?;
         self.expiries.remove(&(flight.deadline, id));
         self.in_flight = self.in_flight.saturating_sub(flight.bytes);
@@ -193,12 +193,12 @@ impl Core {
     }
 
     /// Cancels other requests for the same cells if these are complete; true if there may be such requests.
-    fn cancel_losers(&mut self, won: &Flight) -> bool {
+    fn cancel_losers(&mut self, won: &InFlightRequest) -> bool {
         let fetch = self.blobs.get(&won.blob).and_then(|blob| blob.fetch.as_ref());
         let Some(fetch) = fetch.filter(|fetch| won.cells.clone().any(|cell| fetch.busy.has(cell))) else {
             return false;
         };
-        let settled = |flight: &Flight| {
+        let settled = |flight: &InFlightRequest| {
             flight.blob == won.blob
                 && flight.cells.start < won.cells.end
                 && won.cells.start < flight.cells.end

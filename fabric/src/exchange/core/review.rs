@@ -1,4 +1,4 @@
-//! Adapts a share to the nodes that share now: which chunks to drop, which to fetch.
+//! Adapts this node's share of a blob when the set of sharing nodes changes: which chunks to drop, which to fetch.
 //!
 //! [`share`](super::share) describes the rule.
 

@@ -9,9 +9,9 @@ use std::collections::BTreeSet;
 use std::time::Duration;
 
 use super::blob::Blob;
-use super::choice::Asking;
-use super::fetch::{Flight, RequestId, span, timeout};
-use super::peer::{NeighbourId, Work};
+use super::choice::RequestContext;
+use super::fetch::{InFlightRequest, RequestId, span, timeout};
+use super::peer::{NeighbourId, Workload};
 use super::time::{Time, divide};
 use super::view::View;
 use super::{Core, Output};
@@ -146,9 +146,9 @@ impl Core {
         u32::try_from(suppliers).unwrap_or(u32::MAX)
     }
 
-    fn work(&self, blob: &Blob, suppliers: u32) -> Work {
+    fn work(&self, blob: &Blob, suppliers: u32) -> Workload {
         let cell = blob.grid.cell_bytes();
-        Work {
+        Workload {
             cell,
             stripe: cell * u64::from(blob.tempo(self.rate.per_second()).stripe()),
             budget: self.budget(blob),
@@ -160,7 +160,7 @@ impl Core {
     }
 
     /// Repeatedly asks the first candidate until none is left or enough bytes are under way.
-    fn ask_in_order(&mut self, now: Time, id: BlobId, work: &Work, mut candidates: BTreeSet<Candidate>) {
+    fn ask_in_order(&mut self, now: Time, id: BlobId, work: &Workload, mut candidates: BTreeSet<Candidate>) {
         while self.in_flight < MAX_IN_FLIGHT {
             if candidates.first().is_none_or(|candidate| !candidate.urgent()) && self.busy(work.budget) {
                 break;
@@ -188,7 +188,13 @@ impl Core {
     }
 
     /// Returns `neighbour` as a candidate; `None` if it must not be asked now or holds nothing that is needed.
-    fn candidate(&self, now: Time, blob: &Blob, neighbour: NeighbourId, work: &Work) -> Option<Candidate> {
+    fn candidate(
+        &self,
+        now: Time,
+        blob: &Blob,
+        neighbour: NeighbourId,
+        work: &Workload,
+    ) -> Option<Candidate> {
         let view = blob.views.get(&neighbour).filter(|view| !view.exhausted && view.have.count() > 0)?;
         let offers = view.governed && !view.offers.is_empty();
         let peer = self.peers.get(&neighbour).filter(|peer| peer.takes_more(now, work, offers))?;
@@ -212,7 +218,7 @@ impl Core {
     }
 
     /// Makes one request to `neighbour`; false if there is nothing to ask of it.
-    fn ask(&mut self, now: Time, id: BlobId, neighbour: NeighbourId, work: &Work) -> bool {
+    fn ask(&mut self, now: Time, id: BlobId, neighbour: NeighbourId, work: &Workload) -> bool {
         let random = self.rng.below(u32::MAX);
         let starving = self.starving(now, id);
         let Some(blob) = self.blobs.get(&id) else { return false };
@@ -222,9 +228,9 @@ impl Core {
             return false;
         }
         let spares = view.opened && !view.far && self.ends_soon(now, blob) && self.crowd_delivers(now, blob);
-        let asking = Asking { random, limit: peer.request_size(work), starving, spares };
+        let context = RequestContext { random, limit: peer.request_size(work), starving, spares };
         let Some(blob) = self.blobs.get_mut(&id) else { return false };
-        let Some((cells, view)) = blob.choose(neighbour, asking).zip(blob.views.get(&neighbour)) else {
+        let Some((cells, view)) = blob.choose(neighbour, context).zip(blob.views.get(&neighbour)) else {
             return false;
         };
         let Some(run) = span(&blob.grid, &blob.have, view, cells) else { return false };
@@ -243,7 +249,7 @@ impl Core {
 
     /// Whether requests for `blob` are under way to others than its seeders, and none of them is late.
     fn crowd_delivers(&self, now: Time, blob: &Blob) -> bool {
-        let is_of_crowd = |flight: &&Flight| {
+        let is_of_crowd = |flight: &&InFlightRequest| {
             flight.blob == blob.grid.blob()
                 && blob.views.get(&flight.neighbour).is_some_and(|view| !view.opened)
         };
@@ -274,7 +280,7 @@ impl Core {
         fetch.asked(cells.clone());
         peer.asked(now, size);
         self.in_flight += size;
-        let flight = Flight {
+        let flight = InFlightRequest {
             neighbour,
             blob,
             cells,
@@ -298,7 +304,7 @@ impl Core {
             return;
         };
         let overdue_after = self.overdue_after();
-        let mut late: Vec<&Flight> = self
+        let mut late: Vec<&InFlightRequest> = self
             .flights
             .values()
             .filter(|flight| {

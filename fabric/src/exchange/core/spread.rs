@@ -1,4 +1,4 @@
-//! Messages to the neighbours: new cells, interest, offers in a flash crowd.
+//! Sends the neighbours announcements of new cells, interest in blobs, and a seeder's offers.
 
 use std::collections::BTreeMap;
 

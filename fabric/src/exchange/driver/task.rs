@@ -50,13 +50,13 @@ pub(super) enum Command {
 pub(super) struct KnownBlob {
     blob: SharedBlob,
     grid: Arc<Grid>,
-    fetch: Option<Running>,
+    fetch: Option<RunningFetch>,
     /// Bytes of the blob that each peer has supplied.
     supplied: BTreeMap<NodeId, u64>,
 }
 
 /// A running fetch.
-struct Running {
+struct RunningFetch {
     priority: Priority,
     progress: watch::Sender<Progress>,
     /// When the progress was last updated.
@@ -261,7 +261,8 @@ impl Task {
         let (progress, updates) = watch::channel(Progress::new(&blob));
         let cancel = CancellationToken::new();
         let copying = reuse.is_some().then(|| cancel.clone());
-        known.fetch = Some(Running { priority, progress: progress.clone(), updated: self.start, copying });
+        known.fetch =
+            Some(RunningFetch { priority, progress: progress.clone(), updated: self.start, copying });
         let grid = Arc::clone(&known.grid);
         if let Some(mut old) = self.blobs.remove(&id) {
             old.end(Err(FetchError::Stopped));

@@ -44,12 +44,12 @@ pub(super) enum Outcome {
 /// A request under way on one route.
 #[derive(Debug, Clone, Copy)]
 pub(super) struct Attempt {
-    /// Its current route.
+    /// The route that the request uses now.
     pub(super) route_id: RouteId,
     begun: Time,
     /// How many requests the first route had answered before.
     answers: u64,
-    /// It has tried both routes.
+    /// Whether the request has tried both routes.
     second_try: bool,
 }
 

@@ -38,7 +38,7 @@ pub(super) struct Request {
     checked: bool,
     buffer: Vec<u8>,
     reply: oneshot::Sender<Answered>,
-    /// It was written before, on a connection that broke without an answer.
+    /// Whether the request was sent before, on a connection that broke without an answer.
     retried: bool,
 }
 
@@ -152,7 +152,7 @@ struct Connection<'a> {
     /// Bytes read after the current answer: the beginning of the next.
     ahead: Vec<u8>,
     /// The answer that is arriving, once its head is complete.
-    current: Option<Current>,
+    current: Option<IncomingAnswer>,
     /// How many requests at the front of the queue have been written.
     written: usize,
     answered: bool,
@@ -298,7 +298,7 @@ impl<'a> Connection<'a> {
                         return Err(fatal(refusal.clone()));
                     }
                     self.ahead.drain(..answer.head);
-                    self.current.insert(Current::new(answer, request))
+                    self.current.insert(IncomingAnswer::new(answer, request))
                 }
             };
             let take = current.due(request).min(self.ahead.len());
@@ -329,13 +329,13 @@ impl<'a> Connection<'a> {
 }
 
 /// The answer that is arriving.
-struct Current {
+struct IncomingAnswer {
     answer: Answer,
     /// Bytes of an error's body that are still to be skipped; `None` for a requested range.
     skip: Option<usize>,
 }
 
-impl Current {
+impl IncomingAnswer {
     fn new(answer: Answer, request: &mut Request) -> Self {
         let skip = answer.verdict.is_err().then(|| usize::try_from(answer.body).unwrap_or(usize::MAX));
         if skip.is_none() {
@@ -358,7 +358,7 @@ impl Current {
 async fn read_some(
     stream: &mut Box<dyn ByteStream>,
     ahead: &mut Vec<u8>,
-    current: Option<&Current>,
+    current: Option<&IncomingAnswer>,
     waiting: &mut VecDeque<Request>,
 ) -> std::io::Result<usize> {
     match (current, waiting.front_mut()) {

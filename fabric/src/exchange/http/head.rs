@@ -181,8 +181,8 @@ mod tests {
         assert_eq!(classify_status(425, None), SourceError::NotHeld);
         assert_eq!(classify_status(503, None), SourceError::Refused { retry_after: DEFAULT_RETRY });
         assert_eq!(classify_status(503, Some("0")), SourceError::Refused { retry_after: DEFAULT_RETRY });
-        let patient = SourceError::Refused { retry_after: Duration::from_secs(7) };
-        assert_eq!(classify_status(503, Some("7")), patient);
+        let retry_later = SourceError::Refused { retry_after: Duration::from_secs(7) };
+        assert_eq!(classify_status(503, Some("7")), retry_later);
         assert_eq!(classify_status(429, Some("99999999")), SourceError::Refused { retry_after: MAX_RETRY });
         assert_eq!(classify_status(403, None), SourceError::Refused { retry_after: DEFAULT_RETRY });
         assert_eq!(classify_status(451, None), SourceError::NotHeld, "a status from a later version");

@@ -58,7 +58,7 @@ struct Link {
     down_debt: u64,
     dead: bool,
     sent: u64,
-    /// Its flows, by receiver.
+    /// The flows that this link sends, by receiver.
     flows: Vec<(NodeIndex, FlowIndex)>,
 }
 

@@ -47,7 +47,7 @@ fn a_byte_costs_as_much_in_a_large_crowd_on_slow_links_as_in_a_small_one() {
     }
 }
 
-/// The same number of cells takes a hundredth of the time, so no delay may be fixed.
+/// On fast links the same number of cells takes a hundredth of the time, so no delay may be fixed.
 #[test]
 fn a_crowd_on_fast_links_finishes_in_about_the_time_of_one_copy() {
     for (size, gbit) in [(8 * S, 10), (16 * S, 25)] {

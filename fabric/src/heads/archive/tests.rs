@@ -32,7 +32,8 @@ fn decide(table: &mut Heads, name: &str, target: Option<&str>) -> Bytes {
 fn archive(table: &mut Heads) -> Vec<Bytes> {
     let withdrawn = table.below("").filter(|known| known.head.target.is_none());
     let signed =
-        Heads::archive(&operator(1, 2), withdrawn.map(|it| (it, vec![7; 200])).collect(), None).unwrap();
+        Heads::archive(&operator(1, 2), withdrawn.map(|known| (known, vec![7; 200])).collect(), None)
+            .unwrap();
     merge_batch(&signed, |bytes| table.merge(bytes).map(drop)).unwrap();
     signed
 }
@@ -122,7 +123,7 @@ proptest! {
             }
         }
         let trust_root = operator(1, 2).trust_root();
-        let shuffled: Vec<Bytes> = order.iter().map(|it| it.get(&signed)).chain(signed.iter().rev()).cloned().collect();
+        let shuffled: Vec<Bytes> = order.iter().map(|index| index.get(&signed)).chain(signed.iter().rev()).cloned().collect();
         let one = Heads::of(trust_root, &signed);
         let other = Heads::of(trust_root, &shuffled);
         let [one, other] = [[&one, &other], [&other, &one]]

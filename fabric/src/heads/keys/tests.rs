@@ -131,7 +131,7 @@ proptest! {
     /// Nodes get any of the heads in any order, then pull from each other.
     #[test]
     fn all_nodes_end_with_the_same_table_without_the_revoked_key(
-        said in prop::collection::vec((0..NAMES.len(), 0..3u8, prop_oneof![1..4u64, Just(u64::MAX)], any::<bool>()), 1..10),
+        statements in prop::collection::vec((0..NAMES.len(), 0..3u8, prop_oneof![1..4u64, Just(u64::MAX)], any::<bool>()), 1..10),
         known_to_root in 0..10usize,
         orders in prop::collection::vec(prop::collection::vec(any::<prop::sample::Index>(), 0..20), 2),
     ) {
@@ -140,7 +140,7 @@ proptest! {
         let sign = |&(name, target, generation, by_bob): &(usize, u8, u64, bool)| {
             head(if by_bob { &bob } else { &ann }, NAMES[name], hash(target), generation)
         };
-        let mut signed: Vec<Bytes> = said.iter().map(sign).collect();
+        let mut signed: Vec<Bytes> = statements.iter().map(sign).collect();
         let mut revoker = table(&signed[..known_to_root.min(signed.len())]);
         let approved = meaning(&revoker);
         for bytes in revoker.revoke(&root(), id(&bob), None).unwrap() {

@@ -65,9 +65,9 @@ pub(crate) enum Report {
 #[derive(Debug)]
 struct ConnectedMember {
     connections: usize,
-    /// The token that this node issued to it.
+    /// The token that this node issued to the member.
     issued: BulkToken,
-    /// Its bulk service, once it granted access.
+    /// The member's bulk service, once the member has granted access.
     granted: Option<BulkAccess>,
 }
 
@@ -217,7 +217,10 @@ impl State {
 
     /// Lists a machine that asks to be admitted, if this node is a member itself.
     fn add_waiting(&mut self, from: Remote, applicant: Option<Applicant>, now: Instant) {
-        let Some(waiting) = applicant.and_then(|it| it.at(from.node, remote_ip(from.at))) else { return };
+        let Some(waiting) = applicant.and_then(|applicant| applicant.at(from.node, remote_ip(from.at)))
+        else {
+            return;
+        };
         if self.admits(self.me) && self.waiting.add(waiting.clone(), now) {
             self.report(Report::Requested(waiting));
         }

@@ -117,33 +117,33 @@ async fn a_stranger_is_refused_and_listed() {
     let ann = operator(1);
     let keys = keys(2);
     let member = Node::new(&ann, &keys[0], &[membership(&ann, "a", Some(keys[0].node_id()), 1)]);
-    let stranger = Node::new(&ann, &keys[1], &[]);
-    for (dialled, listened) in [connect(&stranger, &member).await, connect(&member, &stranger).await] {
+    let outsider = Node::new(&ann, &keys[1], &[]);
+    for (dialled, listened) in [connect(&outsider, &member).await, connect(&member, &outsider).await] {
         assert!(dialled.is_err() && listened.is_err());
     }
     assert_eq!(
         member.control.waiting(Instant::now()),
         [Waiting {
-            node: stranger.id(),
+            node: outsider.id(),
             name: "applicant".into(),
             mac: Some([2; 6]),
             address: ([10, 0, 0, 9], 7744).into(),
         }]
     );
-    assert!(stranger.control.waiting(Instant::now()).is_empty(), "a node that is not a member lists nobody");
-    let turned_away = stranger.control.take_reports();
+    assert!(outsider.control.waiting(Instant::now()).is_empty(), "a node that is not a member lists nobody");
+    let turned_away = outsider.control.take_reports();
     assert_matches!(
         turned_away.as_slice(),
         [Report::Refused { why: Refusal::NotAdmitted, member: true, .. }, ..]
     );
-    assert_eq!((member.control.access(stranger.id()), stranger.control.access(member.id())), (None, None));
+    assert_eq!((member.control.access(outsider.id()), outsider.control.access(member.id())), (None, None));
 
-    // Once the stranger is admitted, a member dials it and sends it its membership.
-    member.merge(&membership(&ann, "b", Some(stranger.id()), 1));
+    // Once the outsider is admitted, a member dials it and sends it its membership.
+    member.merge(&membership(&ann, "b", Some(outsider.id()), 1));
     let reports = member.control.take_reports();
-    assert_matches!(reports.last(), Some(Report::Admitted(waiting)) if waiting.node == stranger.id());
-    let (dialled, listened) = connect(&member, &stranger).await;
-    assert!(dialled.is_ok() && listened.is_ok() && stranger.control.admits(stranger.id()));
+    assert_matches!(reports.last(), Some(Report::Admitted(waiting)) if waiting.node == outsider.id());
+    let (dialled, listened) = connect(&member, &outsider).await;
+    assert!(dialled.is_ok() && listened.is_ok() && outsider.control.admits(outsider.id()));
 }
 
 #[tokio::test]
@@ -156,8 +156,8 @@ async fn a_member_that_missed_its_withdrawal_gets_the_signed_head_and_then_asks_
     assert!(!revoked.control.admits(revoked.id()));
     assert!(connect(&revoked, &member).await.0.is_err());
     assert_eq!(member.control.waiting(Instant::now()).len(), 1);
-    let stranger = NodeKey::generate().node_id();
-    assert_eq!(member.control.withdrawal_of(&memberships[1], stranger), None, "it is not for other nodes");
+    let outsider = NodeKey::generate().node_id();
+    assert_eq!(member.control.withdrawal_of(&memberships[1], outsider), None, "it is not for other nodes");
 }
 
 #[tokio::test]

@@ -32,13 +32,13 @@ pub(crate) struct Applicant {
 /// A machine that asks to be admitted.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Waiting {
-    /// Its id, proven by its key.
+    /// The machine's node id, proven by its key.
     pub node: NodeId,
-    /// Its name (not verified).
+    /// The machine's name (not verified).
     pub name: String,
-    /// Its MAC address (not verified).
+    /// The machine's MAC address (not verified).
     pub mac: Option<[u8; 6]>,
-    /// Its IP address, and the port of its swarm (the port is not verified).
+    /// The machine's IP address, and the port of its swarm (the port is not verified).
     pub address: SocketAddr,
 }
 

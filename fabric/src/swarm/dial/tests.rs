@@ -101,7 +101,7 @@ fn own_and_foreign_addresses_are_not_dialled_and_dead_ones_are_forgotten() {
     let now = Instant::now();
     let mut policy = DialPolicy::new(node(0), 32);
     policy.learn(at(1), Source::First, now);
-    policy.learn(at(2), Source::Stranger(node(9)), now);
+    policy.learn(at(2), Source::Unknown(node(9)), now);
     assert_eq!(policy.poll(now).len(), 2);
     policy.ourselves(at(1));
     policy.foreign(at(2), now);
@@ -118,7 +118,7 @@ fn own_and_foreign_addresses_are_not_dialled_and_dead_ones_are_forgotten() {
 fn a_waiting_node_dials_again_and_an_admitted_machine_is_dialled_at_once() {
     let now = Instant::now();
     let mut policy = DialPolicy::new(node(5), 32);
-    policy.learn(at(1), Source::Stranger(node(1)), now);
+    policy.learn(at(1), Source::Unknown(node(1)), now);
     let mut time = now + YIELD;
     for _ in 0..2 * MAX_FAILURES {
         assert_eq!(policy.poll(time), [at(1)]);
@@ -137,7 +137,7 @@ fn strangers_are_dialled_whatever_the_degree() {
     let mut policy = DialPolicy::new(node(0), 1);
     policy.connected(node(1), None);
     policy.learn(at(2), Source::Listed(node(2)), now);
-    policy.learn(at(3), Source::Stranger(node(3)), now);
+    policy.learn(at(3), Source::Unknown(node(3)), now);
     assert_eq!(policy.next_deadline(), Some(now));
     assert_eq!((policy.poll(now), policy.next_deadline()), (vec![at(3)], None));
 }
@@ -210,9 +210,9 @@ fn fake_strangers_leave_room_for_members() {
     let now = Instant::now();
     let mut policy = DialPolicy::new(node(0), 32);
     for n in 1..100 {
-        policy.learn(at(n), Source::Stranger(node(u8::try_from(n).unwrap())), now);
+        policy.learn(at(n), Source::Unknown(node(u8::try_from(n).unwrap())), now);
     }
     policy.learn(at(200), Source::Listed(node(200)), now);
     let dialled = policy.poll(now);
-    assert!(dialled.len() == MAX_STRANGERS + 1 && dialled.contains(&at(200)), "{dialled:?}");
+    assert!(dialled.len() == MAX_DIALING_UNKNOWN + 1 && dialled.contains(&at(200)), "{dialled:?}");
 }

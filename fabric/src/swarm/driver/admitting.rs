@@ -1,4 +1,4 @@
-//! Signed heads that are new to this node, and admission.
+//! Handles newly received signed heads, and the changes in admission that follow from them.
 //!
 //! When memberships change, every connection with a node that is no longer admitted is closed.
 
@@ -9,7 +9,7 @@ use super::Driver;
 use crate::id::NodeId;
 use crate::swarm::SwarmEvent;
 use crate::swarm::admission::{AdmissionControl, AdmissionEvent, Report};
-use crate::swarm::membership::Parting;
+use crate::swarm::membership::DisconnectReason;
 use crate::swarm::shared_heads::NewHeads;
 use crate::trust::Head;
 
@@ -43,7 +43,7 @@ impl Driver {
             && heads.iter().any(Head::concerns_members)
         {
             admission.learn(&heads);
-            self.drop_strangers(now);
+            self.drop_non_members(now);
             self.discovery.members.mark_changed();
             self.on_admission(now);
         }
@@ -99,11 +99,11 @@ impl Driver {
     }
 
     /// Closes every connection with a node that is no longer admitted.
-    fn drop_strangers(&mut self, now: Instant) {
-        let strangers = self.links.peers.keys().filter(|node| !self.admits(**node));
-        for node in strangers.copied().collect::<Vec<_>>() {
+    fn drop_non_members(&mut self, now: Instant) {
+        let non_members = self.links.peers.keys().filter(|node| !self.admits(**node));
+        for node in non_members.copied().collect::<Vec<_>>() {
             tracing::warn!(?node, "a peer is no longer a member and is dropped");
-            self.drop_peer(node, Parting::Dropped, now);
+            self.drop_peer(node, DisconnectReason::Dropped, now);
         }
         let connections = self.links.connections.iter().filter(|(_, known)| !self.admits(known.node));
         for id in connections.map(|(id, _)| *id).collect::<Vec<_>>() {

@@ -6,7 +6,7 @@ use std::time::Instant;
 use super::Driver;
 use crate::swarm::dial::Source;
 use crate::swarm::frame::Frame;
-use crate::swarm::handle::{Command, Connected, Purpose};
+use crate::swarm::handle::{Command, Connected, StreamPurpose};
 use crate::swarm::replicate::Message;
 
 /// Signed heads in one frame; each has less than 1 KiB.
@@ -19,9 +19,9 @@ impl Driver {
             Command::Open { to, purpose, reply } => {
                 if let Some((peer, connection)) = self.connection_of(to) {
                     let protocol = match purpose {
-                        Purpose::Object => self.names.object.clone(),
-                        Purpose::Patch => self.names.patch.clone(),
-                        Purpose::Bulk => self.names.bulk.clone(),
+                        StreamPurpose::Object => self.names.object.clone(),
+                        StreamPurpose::Patch => self.names.patch.clone(),
+                        StreamPurpose::Bulk => self.names.bulk.clone(),
                     };
                     let opened = self.swarm.behaviour_mut().streams.open(peer, connection, protocol);
                     let _ = reply.send(opened);
@@ -45,7 +45,8 @@ impl Driver {
             Command::TryAddress(address) => {
                 let is_peer = |peer: &Connected| peer.info.member.swarm_address() == Some(address);
                 let is_peer = self.shared.peers.read().values().any(is_peer);
-                let greeting = self.links.connections.values().filter_map(|it| it.dialled.as_ref());
+                let greeting =
+                    self.links.connections.values().filter_map(|connection| connection.dialled.as_ref());
                 if !is_peer && !self.links.dials.values().chain(greeting).any(|at| *at == address) {
                     self.dial_at(address, now);
                 }

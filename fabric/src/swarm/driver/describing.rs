@@ -1,4 +1,4 @@
-//! Signs this node's description, verifies those in the news of peers, and carries out what the membership decides.
+//! Signs this node's member description, verifies those that peers send, and executes the membership core's actions.
 
 use std::sync::Arc;
 use std::time::Instant;

@@ -52,7 +52,7 @@ impl Driver {
             let Some(at) = socket_addr(&address).filter(|_| !self.links.peers.contains_key(&node)) else {
                 continue;
             };
-            let source = if self.discovery.members.is_live(node) { Source::News } else { Source::Stranger };
+            let source = if self.discovery.members.is_live(node) { Source::News } else { Source::Unknown };
             self.discovery.members.dial().learn(at, source(node), now);
         }
     }
@@ -65,14 +65,17 @@ fn is_beacon(me: &MemberInfo, netmask: impl FnOnce() -> Option<Ipv4Addr>, live: 
         return true;
     }
     netmask().is_none_or(|mask| {
-        before.filter(|it| it.address & mask == me.address & mask).nth(BEACONS - 1).is_none()
+        before.filter(|member| member.address & mask == me.address & mask).nth(BEACONS - 1).is_none()
     })
 }
 
 /// Returns the netmask of the interface that has `address`.
 fn netmask_of(address: Ipv4Addr) -> Option<Ipv4Addr> {
-    let ip = |it: Option<nix::sys::socket::SockaddrStorage>| Some(it?.as_sockaddr_in()?.ip());
-    nix::ifaddrs::getifaddrs().ok()?.find(|it| ip(it.address) == Some(address)).and_then(|it| ip(it.netmask))
+    let ip = |sockaddr: Option<nix::sys::socket::SockaddrStorage>| Some(sockaddr?.as_sockaddr_in()?.ip());
+    nix::ifaddrs::getifaddrs()
+        .ok()?
+        .find(|interface| ip(interface.address) == Some(address))
+        .and_then(|interface| ip(interface.netmask))
 }
 
 #[cfg(test)]

@@ -15,9 +15,9 @@ use crate::swarm::SwarmEvent;
 use crate::swarm::frame::{Frame, Goodbye, TableDigests};
 use crate::swarm::handle::{Connected, PeerInfo};
 use crate::swarm::members::MAX_MEMBERS;
-use crate::swarm::membership::Parting;
+use crate::swarm::membership::DisconnectReason;
 use crate::swarm::pace::TokenBucket;
-use crate::swarm::places::{Place, Room, plan_neighbours};
+use crate::swarm::places::{PeerConnection, Slot, plan_neighbours};
 use crate::swarm::records::batch::Batch;
 use crate::swarm::replicate::{self, Action, WELL_CONNECTED};
 use crate::swarm::session::{Channel, Ended, FromSession, Greeting, Link, SessionId};
@@ -54,7 +54,7 @@ impl Driver {
             self.offence(node, "it violated the protocol", now);
         }
         if self.links.peers.get(&node).is_some_and(|peer| peer.session == id) {
-            self.peer_down(node, why.parting(), now);
+            self.peer_down(node, why.disconnect_reason(), now);
         }
         // A node without our protocol reports its fabric and version in `identify`, so keep its connection until the
         // deadline.
@@ -68,11 +68,11 @@ impl Driver {
         if self.shared.bans.lock().add(node, Ban { why: why.to_owned(), proof: None }, now) {
             tracing::warn!(?node, why, "a peer is dropped and banned for ten minutes");
         }
-        self.drop_peer(node, Parting::Broken, now);
+        self.drop_peer(node, DisconnectReason::Broken, now);
     }
 
     /// Ends a peer's session and connection at once.
-    pub(super) fn drop_peer(&mut self, node: NodeId, how: Parting, now: Instant) {
+    pub(super) fn drop_peer(&mut self, node: NodeId, how: DisconnectReason, now: Instant) {
         if let Some(peer) = self.links.peers.get(&node) {
             peer.link.cancel();
             let connection = peer.connection;
@@ -103,7 +103,8 @@ impl Driver {
         if self.shared.bans.lock().has(node, now) || self.has_withdrawn() {
             return link.cancel();
         }
-        let place = Place { node, address: remote.ip(), since: now, dialled_by_us: dialled.is_some() };
+        let place =
+            PeerConnection { node, address: remote.ip(), since: now, dialled_by_us: dialled.is_some() };
         if self.links.peers.get(&node).is_some_and(|old| old.place.outlasts(&place, self.shared.node)) {
             self.discovery.members.dial().connected(node, dialled);
             return link.cancel();
@@ -113,7 +114,7 @@ impl Driver {
         // the table forgets all other live members when the twin is dropped.
         let elsewhere = self.discovery.members.table().get(node).map(|known| Arc::clone(&known.member));
         let elsewhere = elsewhere.filter(|known| known.info.swarm_address() != member.info.swarm_address());
-        self.drop_peer(node, Parting::Dropped, now);
+        self.drop_peer(node, DisconnectReason::Dropped, now);
         let full = !self.make_room(&place, self.discovery.members.is_predecessor(&member));
         let mut members = self.discovery.members.introductions(&member, revision, full);
         // The long lists of members contain the twin's description already, and have no room for more.
@@ -160,22 +161,22 @@ impl Driver {
     }
 
     /// Finds room for a new peer; false if there is none.
-    fn make_room(&mut self, new: &Place, is_predecessor: bool) -> bool {
+    fn make_room(&mut self, new: &PeerConnection, is_predecessor: bool) -> bool {
         let places = self.links.peers.values().map(|peer| peer.place);
         let node = match new.room(places, is_predecessor) {
-            Room::InsteadOf(node) => node,
-            room => return room == Room::Free,
+            Slot::InsteadOf(node) => node,
+            room => return room == Slot::Free,
         };
         self.send(node, &Frame::Goodbye(Goodbye::Full));
         if let Some(peer) = self.links.peers.get(&node) {
             peer.link.finish();
         }
         tracing::debug!(?node, address = %new.address, "evicting a peer to make room for one from another address");
-        self.peer_down(node, Parting::Full, new.since);
+        self.peer_down(node, DisconnectReason::Full, new.since);
         true
     }
 
-    fn peer_down(&mut self, node: NodeId, how: Parting, now: Instant) {
+    fn peer_down(&mut self, node: NodeId, how: DisconnectReason, now: Instant) {
         if self.links.peers.remove(&node).is_none() {
             return;
         }

@@ -1,4 +1,4 @@
-//! Does what is due before the driver waits again.
+//! Handles expired timers and other pending work before the driver waits again.
 
 use std::borrow::Cow;
 use std::collections::BTreeSet;
@@ -11,7 +11,7 @@ use super::{Driver, LONGEST_SLEEP};
 use crate::swarm::SwarmEvent;
 use crate::swarm::frame::Frame;
 use crate::swarm::member::MemberInfo;
-use crate::swarm::membership::Parting;
+use crate::swarm::membership::DisconnectReason;
 use crate::swarm::replicate::BATCH;
 use crate::swarm::watch::Action;
 
@@ -121,7 +121,7 @@ impl Driver {
                 }
                 Action::Dead(node) => {
                     tracing::info!(?node, "a peer no longer answers");
-                    self.drop_peer(node, Parting::Broken, now);
+                    self.drop_peer(node, DisconnectReason::Broken, now);
                 }
             }
         }
@@ -163,7 +163,7 @@ impl Driver {
         let live = all
             .iter()
             .map(|member| &member.info)
-            .filter(|it| it.node == self.shared.node || self.admits(it.node));
+            .filter(|info| info.node == self.shared.node || self.admits(info.node));
         let live: Vec<Cow<'_, MemberInfo>> = live.map(|member| self.checked(member)).collect();
         if !live.iter().map(Cow::as_ref).eq(self.shared.members.borrow().iter()) {
             let live: std::sync::Arc<[MemberInfo]> = live.into_iter().map(Cow::into_owned).collect();

@@ -7,7 +7,7 @@ use libp2p::swarm::dial_opts::{DialOpts, PeerCondition};
 
 use super::Driver;
 use crate::swarm::address::multiaddr;
-use crate::swarm::membership::Parting;
+use crate::swarm::membership::DisconnectReason;
 
 /// Members that a node remembers when it withdraws, and dials when it returns. Some of them may be gone by then.
 const FORMER_PEERS: usize = 16;
@@ -56,7 +56,7 @@ impl Driver {
         let room = FORMER_PEERS.saturating_sub(self.discovery.former_peers.len());
         self.discovery.former_peers.extend(others.take(room));
         for node in self.links.peers.keys().copied().collect::<Vec<_>>() {
-            self.drop_peer(node, Parting::Dropped, now);
+            self.drop_peer(node, DisconnectReason::Dropped, now);
         }
         for connection in self.links.connections.keys() {
             self.swarm.close_connection(*connection);

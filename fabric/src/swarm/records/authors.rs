@@ -61,7 +61,7 @@ impl Authors {
             return self.protected.loser(part).zip(self.order.last().copied());
         }
         let author = self.common.loser(capacity)?;
-        let place = |topic: &u8| (self.order.iter().position(|it| it == topic), u8::MAX - topic);
+        let place = |topic: &u8| (self.order.iter().position(|listed| listed == topic), u8::MAX - topic);
         Some((author, topics(author).into_iter().min_by_key(place)?))
     }
 

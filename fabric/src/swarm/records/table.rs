@@ -279,7 +279,9 @@ impl Table {
 
     /// Removes the records that this one makes obsolete, and itself if it is obsolete.
     fn drop_obsolete(&mut self, author: NodeId, key: &Key) {
-        let Some(succession) = self.newest(author, key.clone()).and_then(|it| it.succession) else { return };
+        let Some(succession) = self.newest(author, key.clone()).and_then(|newest| newest.succession) else {
+            return;
+        };
         for loser in self.rivals.losers(&Rival::new(author, key, succession), &self.live) {
             self.remove(loser, key.clone());
         }
@@ -355,7 +357,11 @@ impl Table {
             return None;
         }
         let leaves = batch.leaves.iter().zip(hashes).enumerate().map(|(position, (leaf, hash))| {
-            if added.iter().any(|(it, _)| *it == position) { leaf.clone() } else { Leaf::Hash(*hash) }
+            if added.iter().any(|(added_at, _)| *added_at == position) {
+                leaf.clone()
+            } else {
+                Leaf::Hash(*hash)
+            }
         });
         Some(Batch { author: batch.author, signature: batch.signature.clone(), leaves: leaves.collect() })
     }
@@ -376,7 +382,7 @@ impl Table {
         }
         self.flip(batch, hash);
         if let Some(held) = self.batches.get_mut(&batch) {
-            held.records.retain(|(it, _)| *it != position);
+            held.records.retain(|(held_at, _)| *held_at != position);
             if !held.records.iter().any(|(_, stored)| stored.topic == key.0)
                 && let Some(batches) = self.topics.get_mut(&key.0)
             {

@@ -333,7 +333,7 @@ fn an_answer_that_arrives_slowly_is_not_requested_from_others_too() {
         assert_eq!(asked(&mut replica, now - Duration::from_millis(1)), None, "after {second} s");
         replica.receive(first, Message::Pulled(Vec::new()), now);
     }
-    // It cannot keep the node waiting for ever, and a quick answer ends the patience.
+    // It cannot keep the node waiting for ever, and a quick answer resets the timeout.
     let now = began + LONGEST_PULL_TIMEOUT;
     let second = asked(&mut replica, now).unwrap();
     replica.receive(second, Message::PullEnd { complete: true, digest: 7 }, now);

@@ -13,8 +13,8 @@ use crate::swarm::frame::Goodbye;
 use crate::swarm::key::NodeKey;
 use crate::swarm::member::{Description, MemberInfo, Presence, Revision};
 use crate::swarm::members::{Members, News};
-use crate::swarm::membership::{self, Membership, Parting};
-use crate::swarm::places::{Place, Room, plan_neighbours};
+use crate::swarm::membership::{self, DisconnectReason, Membership};
+use crate::swarm::places::{PeerConnection, Slot, plan_neighbours};
 use crate::swarm::records::batch::{Batch, Signer};
 use crate::swarm::records::table::Table;
 use crate::swarm::records::{NewRecord, Succession};
@@ -104,7 +104,7 @@ pub(super) struct Node {
     pub(super) members: Membership,
     pub(super) records: Replica<Table>,
     connections: BTreeMap<End, Connection>,
-    peers: BTreeMap<NodeId, (End, Place)>,
+    peers: BTreeMap<NodeId, (End, PeerConnection)>,
     neighbours_at: Option<Instant>,
     /// When the records next learn who is live.
     listing_at: Option<Instant>,
@@ -137,7 +137,10 @@ impl Node {
     }
 
     pub(super) fn peers(&self) -> impl Iterator<Item = usize> {
-        self.connections.values().filter(|it| it.peer.is_some()).map(|it| it.remote)
+        self.connections
+            .values()
+            .filter(|connection| connection.peer.is_some())
+            .map(|connection| connection.remote)
     }
 
     pub(super) fn handle(&mut self, input: Input, now: Instant) -> Vec<Output> {
@@ -166,11 +169,11 @@ impl Node {
                 self.on_greeting(end, &member, digest, now);
             }
             Input::Message(end, message) => {
-                if let Some(from) = self.connections.get(&end).and_then(|it| it.peer) {
+                if let Some(from) = self.connections.get(&end).and_then(|connection| connection.peer) {
                     self.on_message(from, end, message, now);
                 }
             }
-            Input::Closed(end) => self.close(end, Parting::Broken, now),
+            Input::Closed(end) => self.close(end, DisconnectReason::Broken, now),
         }
         std::mem::take(&mut self.outputs)
     }
@@ -190,7 +193,7 @@ impl Node {
             match action {
                 watch::Action::Ping(node) => self.ping(node),
                 watch::Action::Suspect(node) => self.send(self.others(Some(node)), &Message::Suspect(node)),
-                watch::Action::Dead(node) => self.drop_peer(node, Parting::Broken, now),
+                watch::Action::Dead(node) => self.drop_peer(node, DisconnectReason::Broken, now),
             }
         }
         let actions = self.records.poll(now);
@@ -205,7 +208,7 @@ impl Node {
         }
         if self.listing_at.take_if(|at| *at <= now).is_some() {
             let live = self.members.live();
-            self.records.table.set_live(live.iter().map(|it| it.info.node));
+            self.records.table.set_live(live.iter().map(|member| member.info.node));
             self.records.table.set_members(live.len());
         }
     }
@@ -234,21 +237,25 @@ impl Node {
     fn on_greeting(&mut self, end: End, member: &Arc<Description>, digest: u64, now: Instant) {
         let Some(&Connection { remote, dialled, revision, .. }) = self.connections.get(&end) else { return };
         let node = member.info.node;
-        let place =
-            Place { node, address: address(remote).into(), since: now, dialled_by_us: dialled.is_some() };
+        let place = PeerConnection {
+            node,
+            address: address(remote).into(),
+            since: now,
+            dialled_by_us: dialled.is_some(),
+        };
         if self.peers.get(&node).is_some_and(|(_, old)| old.outlasts(&place, self.members.own().info.node)) {
             self.members.dial().connected(node, dialled);
-            return self.close(end, Parting::Dropped, now);
+            return self.close(end, DisconnectReason::Dropped, now);
         }
-        self.drop_peer(node, Parting::Dropped, now);
+        self.drop_peer(node, DisconnectReason::Dropped, now);
         let room =
             place.room(self.peers.values().map(|(_, place)| *place), self.members.is_predecessor(member));
-        let list = self.members.introductions(member, revision, room == Room::Full);
+        let list = self.members.introductions(member, revision, room == Slot::Full);
         self.outputs.push(Output::Send(end, Message::Members(list)));
-        if room != Room::Free {
-            let unwanted = if let Room::InsteadOf(other) = room { self.peers[&other].0 } else { end };
+        if room != Slot::Free {
+            let unwanted = if let Slot::InsteadOf(other) = room { self.peers[&other].0 } else { end };
             self.outputs.push(Output::Send(unwanted, Message::Goodbye(Goodbye::Full)));
-            self.close(unwanted, Parting::Full, now);
+            self.close(unwanted, DisconnectReason::Full, now);
         }
         let Some(connection) = self.connections.get_mut(&end) else { return };
         connection.peer = Some(node);
@@ -276,8 +283,8 @@ impl Node {
                     self.ping(node);
                 }
             }
-            Message::Goodbye(Goodbye::Full) => self.close(end, Parting::Full, now),
-            Message::Goodbye(Goodbye::Leaving) => self.close(end, Parting::Broken, now),
+            Message::Goodbye(Goodbye::Full) => self.close(end, DisconnectReason::Full, now),
+            Message::Goodbye(Goodbye::Leaving) => self.close(end, DisconnectReason::Broken, now),
             Message::Members(all) => {
                 for member in all {
                     self.members.merge_description(member, is_dialled, now);
@@ -305,13 +312,13 @@ impl Node {
         }
     }
 
-    fn drop_peer(&mut self, node: NodeId, how: Parting, now: Instant) {
+    fn drop_peer(&mut self, node: NodeId, how: DisconnectReason, now: Instant) {
         if let Some(&(end, _)) = self.peers.get(&node) {
             self.close(end, how, now);
         }
     }
 
-    fn close(&mut self, end: End, how: Parting, now: Instant) {
+    fn close(&mut self, end: End, how: DisconnectReason, now: Instant) {
         let Some(Connection { remote, dialled, peer, .. }) = self.connections.remove(&end) else { return };
         self.outputs.push(Output::Close(end));
         if let Some(node) = peer {

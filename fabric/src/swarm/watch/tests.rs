@@ -142,7 +142,9 @@ impl Fabric {
         self.watches.retain(|node, _| !victims.contains(node));
         self.run(IDLE_OUT_OF_TURN + ROUND + ANSWER_WITHIN);
         assert!(self.verdicts.iter().all(|(_, dead, _)| victims.contains(dead)));
-        assert!(self.watches.values().all(|watch| victims.iter().all(|it| !watch.peers.contains_key(it))));
+        assert!(
+            self.watches.values().all(|watch| victims.iter().all(|victim| !watch.peers.contains_key(victim)))
+        );
         self.verdicts.iter().map(|(.., at)| *at - cut).collect()
     }
 }

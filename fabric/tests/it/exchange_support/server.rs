@@ -67,13 +67,13 @@ impl Behaviour {
 
     /// Returns the timeout to use: `short` for a peer that does not answer.
     /// Others may be slow because the machine is busy.
-    pub fn patience(self, short: Duration) -> Duration {
+    pub fn client_timeout(self, short: Duration) -> Duration {
         if matches!(self, Self::Silent | Self::Stuck | Self::Trickle) { short } else { TIMEOUT }
     }
 
     /// Returns the timeouts of a source that fetches from the server.
     pub fn timeouts(self) -> HttpTimeouts {
-        HttpTimeouts { stall: self.patience(Duration::from_millis(500)), ..HttpTimeouts::default() }
+        HttpTimeouts { stall: self.client_timeout(Duration::from_millis(500)), ..HttpTimeouts::default() }
     }
 }
 

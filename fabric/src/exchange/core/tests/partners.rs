@@ -21,8 +21,8 @@ fn node_in_a_crowd(hint: PeerHint) -> (World, BTreeSet<NodeId>) {
     world.core.peer_up(world.now, peer(SEEDER), PeerHint::default());
     says(&mut world, peer(SEEDER), &Message::Bitfield { blob: blob(0), have: Bitfield::full(CHUNKS) });
     let outputs = pass(&mut world, SECOND);
-    let told = receivers(&outputs, |message| matches!(message, Message::Quiet { .. }));
-    (world, told)
+    let quiet = receivers(&outputs, |message| matches!(message, Message::Quiet { .. }));
+    (world, quiet)
 }
 
 fn says(world: &mut World, from: NodeId, message: &Message) -> Vec<Output> {
@@ -75,24 +75,24 @@ fn is_bitfield(message: &Message) -> bool {
 
 #[test]
 fn a_link_is_quiet_only_if_both_ends_say_so() {
-    let (mut world, told) = node_in_a_crowd(PeerHint::default());
-    let kept = usize::from(CROWD) - told.len();
+    let (mut world, quiet) = node_in_a_crowd(PeerHint::default());
+    let kept = usize::from(CROWD) - quiet.len();
     assert!(kept == PARTNERS || kept == PARTNERS - 1, "the seeder may be one of the partners: {kept}");
-    assert!(!told.contains(&peer(SEEDER)));
+    assert!(!quiet.contains(&peer(SEEDER)));
     assert_eq!(next_announcement(&mut world).len(), CROWD.into(), "no peer has agreed");
 
     all_agree(&mut world);
     let announced = next_announcement(&mut world);
     assert_eq!(announced.len(), kept);
-    assert!(announced.is_disjoint(&told));
+    assert!(announced.is_disjoint(&quiet));
 }
 
 #[test]
 fn a_neighbour_that_asks_again_gets_what_it_has_missed() {
-    let (mut world, told) = node_in_a_crowd(PeerHint::default());
+    let (mut world, quiet) = node_in_a_crowd(PeerHint::default());
     all_agree(&mut world);
     next_announcement(&mut world);
-    let asker = *told.first().unwrap();
+    let asker = *quiet.first().unwrap();
     let outputs = says(&mut world, asker, &Message::Interested { blob: blob(0) });
     assert_eq!(receivers(&outputs, is_bitfield), [asker].into());
     assert!(next_announcement(&mut world).contains(&asker));
@@ -100,40 +100,40 @@ fn a_neighbour_that_asks_again_gets_what_it_has_missed() {
 
 #[test]
 fn a_node_that_finishes_tells_its_quiet_neighbours() {
-    let (mut world, told) = node_in_a_crowd(PeerHint::default());
+    let (mut world, quiet) = node_in_a_crowd(PeerHint::default());
     all_agree(&mut world);
     let mut outputs = Vec::new();
     while !world.core.complete(&blob(0)) {
         outputs.extend(deliver(&mut world));
     }
     let is_full = |message: &Message| matches!(message, Message::Bitfield { have, .. } if have.is_full());
-    assert_eq!(receivers(&outputs, is_full), told);
+    assert_eq!(receivers(&outputs, is_full), quiet);
 }
 
 #[test]
 fn a_node_that_receives_nothing_listens_to_all_again() {
-    let (mut world, told) = node_in_a_crowd(PeerHint::default());
+    let (mut world, quiet) = node_in_a_crowd(PeerHint::default());
     all_agree(&mut world);
     world.core.peer_down(world.now, peer(SEEDER));
     let mut outputs = world.settle();
     outputs.extend(pass(&mut world, SECOND));
-    assert_eq!(receivers(&outputs, |message| matches!(message, Message::Interested { .. })), told);
-    assert_eq!(receivers(&outputs, is_bitfield), told);
+    assert_eq!(receivers(&outputs, |message| matches!(message, Message::Interested { .. })), quiet);
+    assert_eq!(receivers(&outputs, is_bitfield), quiet);
 }
 
 #[test]
 fn a_partner_that_leaves_is_replaced() {
-    let (mut world, told) = node_in_a_crowd(PeerHint::default());
-    let partner = (0..CROWD).map(peer).find(|key| !told.contains(key)).unwrap();
+    let (mut world, quiet) = node_in_a_crowd(PeerHint::default());
+    let partner = (0..CROWD).map(peer).find(|key| !quiet.contains(key)).unwrap();
     world.core.peer_down(world.now, partner);
     deliver(&mut world);
     let outputs = pass(&mut world, SECOND);
     let asked = receivers(&outputs, |message| matches!(message, Message::Interested { .. }));
-    assert!(asked.len() == 1 && asked.is_subset(&told), "{asked:?}");
+    assert!(asked.len() == 1 && asked.is_subset(&quiet), "{asked:?}");
 }
 
 #[test]
 fn no_link_is_quiet_among_racks() {
-    let (_, told) = node_in_a_crowd(PeerHint { far: true, rack: 1 });
-    assert_eq!(told, BTreeSet::new());
+    let (_, quiet) = node_in_a_crowd(PeerHint { far: true, rack: 1 });
+    assert_eq!(quiet, BTreeSet::new());
 }

@@ -1,4 +1,4 @@
-//! One neighbour that crawls among fast ones, in virtual time.
+//! One very slow neighbour among fast ones, in virtual time.
 
 use super::*;
 

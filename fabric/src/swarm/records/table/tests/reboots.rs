@@ -77,20 +77,20 @@ fn soak_ten_thousand_machines_boot_three_times() {
 fn no_claim_removes_the_records_of_a_live_node() {
     let now = Instant::now();
     let mut honest = node(1);
-    let mut stranger = node(2);
+    let mut other_node = node(2);
     let mut table = node(3);
     honest.put(vec![counted(STATE, 1, 5), host_key(1)], now).1.unwrap();
-    stranger.put(vec![counted(STATE, 1, 6), host_key(1)], now).1.unwrap();
-    let live = [honest.me, stranger.me];
+    other_node.put(vec![counted(STATE, 1, 6), host_key(1)], now).1.unwrap();
+    let live = [honest.me, other_node.me];
     set_live(&mut table, &live);
     pull(&mut table, &honest, now);
-    pull(&mut table, &stranger, now);
+    pull(&mut table, &other_node, now);
     assert_eq!(table.authors.count(honest.me), 2);
 
     // If it is declared dead by mistake, it keeps them itself, and they return with it.
-    set_live(&mut table, &[stranger.me]);
-    set_live(&mut honest, &[stranger.me]);
-    pull(&mut honest, &stranger, now);
+    set_live(&mut table, &[other_node.me]);
+    set_live(&mut honest, &[other_node.me]);
+    pull(&mut honest, &other_node, now);
     assert_eq!(table.authors.count(honest.me), 0);
     set_live(&mut table, &live);
     pull(&mut table, &honest, now);
