@@ -46,14 +46,14 @@ pub struct Accounts {
 
 /// A user or a group that has another id in a later root.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
-pub struct Shift {
+pub struct IdChange {
     kind: &'static str,
     name: String,
     old: u32,
     new: u32,
 }
 
-impl fmt::Display for Shift {
+impl fmt::Display for IdChange {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "{} {} from {} to {}", self.kind, self.name.escape_debug(), self.old, self.new)
     }
@@ -89,9 +89,9 @@ impl Accounts {
 /// A root in a store.
 pub struct PackedRoot {
     files: Excerpt,
-    /// Its users and groups.
+    /// The users and groups of the root.
     pub accounts: Accounts,
-    /// Its distribution.
+    /// The distribution of the root.
     pub os: Os,
 }
 
@@ -133,18 +133,21 @@ impl PackedRoot {
 fn lost_ids(kind: &'static str, owners: &BTreeSet<u32>, earlier: &Ids, later: &Ids) -> Vec<String> {
     let mut own = earlier.clone();
     own.retain(|_, id| owners.contains(id));
-    let mut lost: Vec<String> = shifts(kind, &own, later).iter().map(Shift::to_string).collect();
+    let mut lost: Vec<String> = shifts(kind, &own, later).iter().map(IdChange::to_string).collect();
     for (name, id) in own.iter().filter(|(name, _)| !later.contains_key(*name)) {
-        if let Some((heir, _)) = later.iter().find(|(heir, it)| *it == id && earlier.get(*heir) != Some(id)) {
-            lost.push(format!("{kind} {id} from {} to {}", name.escape_debug(), heir.escape_debug()));
+        if let Some((new_name, _)) =
+            later.iter().find(|(new_name, later_id)| *later_id == id && earlier.get(*new_name) != Some(id))
+        {
+            lost.push(format!("{kind} {id} from {} to {}", name.escape_debug(), new_name.escape_debug()));
         }
     }
     lost
 }
 
-fn shifts(kind: &'static str, earlier: &Ids, later: &Ids) -> Vec<Shift> {
-    let shift =
-        |(name, &old): (&String, &u32)| Some(Shift { kind, name: name.clone(), old, new: *later.get(name)? });
+fn shifts(kind: &'static str, earlier: &Ids, later: &Ids) -> Vec<IdChange> {
+    let shift = |(name, &old): (&String, &u32)| {
+        Some(IdChange { kind, name: name.clone(), old, new: *later.get(name)? })
+    };
     earlier.iter().filter_map(shift).filter(|shift| shift.old != shift.new).collect()
 }
 
@@ -153,8 +156,8 @@ fn shifts(kind: &'static str, earlier: &Ids, later: &Ids) -> Vec<Shift> {
 pub(crate) struct Renumbering {
     uids: BTreeMap<u32, u32>,
     gids: BTreeMap<u32, u32>,
-    /// The same by name.
-    pub(crate) shifts: Vec<Shift>,
+    /// The changes in `uids` and `gids`, with the names of their users and groups.
+    pub(crate) shifts: Vec<IdChange>,
 }
 
 impl Renumbering {

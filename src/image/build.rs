@@ -20,7 +20,7 @@ use serde::Serialize;
 use crate::build_store::BuildStore;
 use crate::closure::closure;
 use crate::firmware::{FirmwareReport, FirmwareSource};
-use crate::first_stage::{self, Base, Part, Programs, Recorded};
+use crate::first_stage::{self, Base, Part, Programs, RecordedOptions};
 use crate::kernel::{Kernel, KernelSource, arm64};
 use crate::loaders::{self, LoaderFile};
 use crate::modules::{self, Absent};
@@ -108,9 +108,9 @@ pub struct Built {
 /// The part of a root whose compressed blocks come from an earlier version.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize)]
 pub struct Reused {
-    /// That version, as `NAME@VERSION`.
+    /// The earlier version, as `NAME@VERSION`.
     pub from: String,
-    /// Bytes of that part, uncompressed.
+    /// The size of the reused part in bytes, uncompressed.
     pub bytes: u64,
     /// Bytes of the rest, which the build has compressed.
     pub new_bytes: u64,
@@ -196,7 +196,7 @@ pub fn build_with(
     let BuildRequest { program, tools, disk, shell, .. } = request;
     let programs = Programs { arch, init: program, tools, disk: *disk, shell: *shell };
     let base = Base::collect(&programs, trust_root, request.private)?;
-    let options = Recorded {
+    let options = RecordedOptions {
         tools: tools.clone(),
         disk: *disk,
         no_shell: !shell,
@@ -205,16 +205,16 @@ pub fn build_with(
         own_kernel: own_kernel.is_some(),
         loaders: request.loaders.iter().map(|loader| loader.name.clone()).collect(),
         shim: *shim != ShimSource::None,
-        ..Recorded::default()
+        ..RecordedOptions::default()
     };
     let root = Root::survey(&request.root, true, &place.target, progress)?;
     let known = place.known.for_image(&request.name, arch);
-    let supplies = Supplies { arch, root, own_kernel, base, loaders, options, known };
-    assemble(request, supplies, wanted, shim, place, progress)
+    let inputs = BuildInputs { arch, root, own_kernel, base, loaders, options, known };
+    assemble(request, inputs, wanted, shim, place, progress)
 }
 
 /// What a version is made of. A build reads it from files, and a changed root takes the rest from its earlier version.
-pub(crate) struct Supplies {
+pub(crate) struct BuildInputs {
     pub(crate) arch: Arch,
     pub(crate) root: Root,
     /// `None` if the root has the kernel.
@@ -222,26 +222,26 @@ pub(crate) struct Supplies {
     pub(crate) base: Base,
     /// The names and contents of the loaders.
     pub(crate) loaders: Vec<(String, Vec<u8>)>,
-    pub(crate) options: Recorded,
+    pub(crate) options: RecordedOptions,
     /// The versions that compressed parts can come from.
     pub(crate) known: Versions,
 }
 
-/// Checks the `supplies`, and makes a version of them. Every root takes this way.
+/// Checks the `inputs`, and makes a version of them. Every root takes this way.
 ///
 /// The supplies stand in for the root, the kernel, the program, the tools and the loaders of `request`.
 pub(crate) fn assemble(
     request: &BuildRequest,
-    supplies: Supplies,
+    inputs: BuildInputs,
     wanted: WantedMode,
     shim: &ShimSource,
     place: &BuildStore,
     progress: &dyn Progress,
 ) -> anyhow::Result<Built> {
-    let Supplies { arch, mut root, own_kernel, base, mut loaders, mut options, known } = supplies;
+    let BuildInputs { arch, mut root, own_kernel, base, mut loaders, mut options, known } = inputs;
     root.check_arch(arch)?;
     let own_modules = own_kernel.as_ref().map(|kernel| Snapshot::of(&kernel.modules)).transpose()?;
-    if let Some(Secret { path, kind }) = root.secrets().iter().find(|it| it.signs()) {
+    if let Some(Secret { path, kind }) = root.secrets().iter().find(|secret| secret.signs()) {
         anyhow::bail!(
             "/{path} in the root is a {kind}, and any reader of the image could sign with it: remove it from the root"
         );
@@ -257,7 +257,7 @@ pub(crate) fn assemble(
     let is_unused = |version: &&String| **version != kernel.version && !kernel.others.contains(version);
     let unused: Vec<String> = root.module_versions().filter(is_unused).cloned().collect();
     kernel.others.extend(unused);
-    let mut of_root = modules::OfRoot::join(&root, &mut kernel)?;
+    let mut of_root = modules::ModulesOfRoot::join(&root, &mut kernel)?;
     let shim_note = add_shim(request, shim, &root, &kernel, &mut loaders)?;
     if place.secure_boot || shim_note.is_some() {
         of_root.check_signatures(&kernel)?;

@@ -1,4 +1,4 @@
-//! Building for an architecture: checks that files fit it, and finds what this computer has for it.
+//! Cross-builds: checks that files match the target architecture, and finds this computer's files for it.
 
 use std::path::{Path, PathBuf};
 

@@ -1,4 +1,4 @@
-//! Says what differs for a machine between two versions.
+//! Compares two versions of an image, and lists the changes that affect a machine.
 
 mod packages;
 
@@ -17,9 +17,9 @@ use crate::first_stage::{FIRMWARE, MODULES};
 /// A value before and after.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize)]
 pub struct ValueChange<T> {
-    /// That of the old version.
+    /// The value in the old version.
     pub from: T,
-    /// That of the new one.
+    /// The value in the new version.
     pub to: T,
 }
 
@@ -196,8 +196,8 @@ impl Differences {
         add("root mode", self.root_mode.as_ref().map(arrow));
         add(
             "disks",
-            self.disk.as_ref().map(|it| {
-                if it.to { "can now be installed" } else { "can no longer be installed" }.to_owned()
+            self.disk.as_ref().map(|change| {
+                if change.to { "can now be installed" } else { "can no longer be installed" }.to_owned()
             }),
         );
         add("first stage", self.program.then(|| "another build of bootfabric".to_owned()));

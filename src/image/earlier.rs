@@ -1,4 +1,4 @@
-//! Reads how a version was built, and gives its parts to the next one.
+//! Reads an earlier version's build options and parts, so that the next version can reuse them.
 
 use std::fs::{self, File};
 use std::path::{Path, PathBuf};
@@ -19,7 +19,7 @@ use model::secure_boot::{GRUB, SHIM, is_signed};
 
 use crate::cpio::Archive;
 use crate::firmware::{self, FirmwareSource};
-use crate::first_stage::{Base, FACTS, FIRMWARE, Facts, MODULES, Recorded};
+use crate::first_stage::{Base, FACTS, FIRMWARE, Facts, MODULES, RecordedOptions};
 use crate::kernel::Kernel;
 use crate::microcode;
 use crate::root::Root;
@@ -90,7 +90,7 @@ impl<'a> Earlier<'a> {
     }
 
     /// Returns the options of its build. If that has not recorded them, they follow from what the version contains.
-    pub(crate) fn options(&self) -> Recorded {
+    pub(crate) fn options(&self) -> RecordedOptions {
         if let Some(recorded) = &self.facts.options {
             return recorded.clone();
         }
@@ -100,13 +100,13 @@ impl<'a> Earlier<'a> {
         let is_own = |name: &&str| firmware::candidates(name, version).iter().all(|path| lacks(path));
         let names =
             self.release.loaders.iter().filter(|loader| !is_signed(loader)).map(|loader| &loader.name);
-        Recorded {
+        RecordedOptions {
             tools: self
                 .facts
                 .parts
                 .iter()
                 .map(|part| PathBuf::from(&part.name))
-                .filter(|it| it.is_absolute())
+                .filter(|path| path.is_absolute())
                 .collect(),
             disk: self.is_for_disks(),
             own_firmware: self
@@ -125,12 +125,12 @@ impl<'a> Earlier<'a> {
             loaders: names.filter(|name| !USUAL_LOADERS.contains(&name.as_str())).cloned().collect(),
             shim: model::shim::of(self.release).is_some(),
             unpacks_zstd: Some(self.is_zstd),
-            ..Recorded::default()
+            ..RecordedOptions::default()
         }
     }
 
     /// Returns what the next version wants for a root mode: that of this one, unless the build has chosen it.
-    pub(crate) fn wanted_mode(&self, options: &Recorded) -> WantedMode {
+    pub(crate) fn wanted_mode(&self, options: &RecordedOptions) -> WantedMode {
         let mode = self.release.root_mode;
         let was_chosen = mode == RootMode::Overlay || options.fallback_mode == Some(mode.to_string());
         if was_chosen { WantedMode::Any } else { WantedMode::Kept(mode) }
@@ -159,7 +159,11 @@ impl<'a> Earlier<'a> {
     }
 
     /// Returns the source of its firmware. The files that came from the operator's directory go to `directory`.
-    pub(crate) fn firmware(&self, options: &Recorded, directory: &Path) -> anyhow::Result<FirmwareSource> {
+    pub(crate) fn firmware(
+        &self,
+        options: &RecordedOptions,
+        directory: &Path,
+    ) -> anyhow::Result<FirmwareSource> {
         if options.no_firmware {
             return Ok(FirmwareSource::None);
         }
@@ -183,7 +187,12 @@ impl<'a> Earlier<'a> {
     }
 
     /// Returns its kernel for the changed `root`. If that lacks the modules, those of the first stage go to `directory`.
-    pub(crate) fn kernel(&self, options: &Recorded, root: &Root, directory: &Path) -> anyhow::Result<Kernel> {
+    pub(crate) fn kernel(
+        &self,
+        options: &RecordedOptions,
+        root: &Root,
+        directory: &Path,
+    ) -> anyhow::Result<Kernel> {
         let version = &self.release.kernel_version;
         let mut with_modules = root.kernel_directory();
         if !root.has_modules(version) {

@@ -194,12 +194,13 @@ enum Output {
 impl Target {
     fn new(path: &Path, size: u64, mode: u32) -> anyhow::Result<Self> {
         let directory = directory_of(path);
-        let is_device =
-            |it: std::fs::Metadata| it.file_type().is_block_device() || it.file_type().is_char_device();
+        let is_device = |metadata: std::fs::Metadata| {
+            metadata.file_type().is_block_device() || metadata.file_type().is_char_device()
+        };
         // The name of an absent disk would become a file in memory.
         ensure!(
             !path.metadata().is_ok_and(is_device)
-                && !directory.canonicalize().is_ok_and(|it| it == Path::new("/dev")),
+                && !directory.canonicalize().is_ok_and(|resolved| resolved == Path::new("/dev")),
             "`{}` is the name of a device: export to a file, or write a disk with `bootfabric image install`",
             path.display()
         );

@@ -1,6 +1,6 @@
 //! Finds the firmware files for the first stage.
 //!
-//! A module names the files that it may request for any of its NICs (`firmware=` in its section `.modinfo`; Linux,
+//! A module names the files that it may request for any of its devices (`firmware=` in its section `.modinfo`; Linux,
 //! `MODULE_FIRMWARE`). They are stored unpacked, as not every kernel unpacks firmware.
 
 use std::collections::{BTreeMap, BTreeSet};

@@ -42,7 +42,7 @@ pub(crate) use self::base::{Base, Programs, read_program};
 pub(crate) use self::base::{PRIVATE, TRUST_ROOT};
 use self::compress::Compressor;
 pub use self::facts::Part;
-pub(crate) use self::facts::{FACTS, Facts, Recorded};
+pub(crate) use self::facts::{FACTS, Facts, RecordedOptions};
 use crate::cpio::Archive;
 use crate::firmware::{self, FirmwareReport, FirmwareSource};
 use crate::inputs::{REMEDY, check_secrets};
@@ -78,7 +78,7 @@ pub(crate) struct Request<'a> {
     pub(crate) firmware: &'a FirmwareSource,
     pub(crate) root: &'a Root,
     /// The options of the build.
-    pub(crate) options: &'a Recorded,
+    pub(crate) options: &'a RecordedOptions,
     pub(crate) effort: Effort,
     /// Whether the files and the parameters of modules may have secrets.
     pub(crate) allows_secrets: bool,
@@ -117,7 +117,7 @@ pub(crate) fn collect(
 ) -> anyhow::Result<Uncompressed> {
     progress.begin(Step::Kernel, None);
     let Request { kernel, .. } = request;
-    let options = Recorded { unpacks_zstd: kernel.unpacks_zstd, ..request.options.clone() };
+    let options = RecordedOptions { unpacks_zstd: kernel.unpacks_zstd, ..request.options.clone() };
     let mut layout = Layout { archive: base.archive, parts: base.program, options };
     let features = serde_json::to_vec(&kernel.features)?;
     layout.archive.file(kernel_features::FILE.trim_start_matches('/'), 0o644, features)?;
@@ -247,7 +247,7 @@ pub fn module_index(path: &Path, version: &str) -> anyhow::Result<linux::module_
 struct Layout {
     archive: Archive,
     parts: Vec<Part>,
-    options: Recorded,
+    options: RecordedOptions,
 }
 
 impl Layout {

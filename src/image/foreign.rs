@@ -60,7 +60,7 @@ pub struct Request {
 pub struct Added {
     /// The release, not yet signed.
     pub release: Release,
-    /// Its files.
+    /// The list of the image's files.
     pub manifest: Manifest,
     /// What may be a mistake.
     pub warnings: Vec<String>,
@@ -175,8 +175,8 @@ impl Request {
         }
         // A program that is too large for a loader is no shim.
         let program = self.efi.as_deref().and_then(|path| loaders::content(path).ok());
-        let Some(shim) =
-            program.filter(|it| self.arch == Arch::X86_64 && shim::trust::certificates(it).is_some())
+        let Some(shim) = program
+            .filter(|program| self.arch == Arch::X86_64 && shim::trust::certificates(program).is_some())
         else {
             return Ok(loaders);
         };

@@ -15,7 +15,9 @@ pub fn tar(bytes: &[u8]) -> Option<()> {
     while let Some(member) = reader.next().ok()? {
         assert!(!member.path.starts_with(b"/"));
         assert!(member.path.split(|&byte| byte == b'/').all(|part| part != b".."));
-        let essence = |it: &Member| (it.path.clone(), it.kind, it.size, it.mode, it.mtime, it.uid, it.gid);
+        let essence = |member: &Member| {
+            (member.path.clone(), member.kind, member.size, member.mode, member.mtime, member.uid, member.gid)
+        };
         let again = TarReader::new(member.header().as_slice()).next().ok().flatten();
         // The slash behind a directory can make the longest name too long.
         if member.path.len() < 4096 {

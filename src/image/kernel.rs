@@ -49,7 +49,7 @@ pub enum KernelSource {
     Files {
         /// The kernel.
         vmlinuz: PathBuf,
-        /// Its modules.
+        /// The directory of the kernel's modules.
         modules: PathBuf,
     },
     /// Several Debian packages that make up one kernel.
@@ -108,7 +108,7 @@ pub(crate) struct Kernel {
     /// What `uname -r` will print.
     pub(crate) version: String,
     pub(crate) arch: Arch,
-    /// Its file, for errors.
+    /// The file that the kernel came from, for errors.
     origin: String,
     /// The bzImage, or the plain kernel for arm64.
     pub(crate) bytes: Vec<u8>,

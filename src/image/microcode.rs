@@ -45,7 +45,7 @@ pub(crate) fn archive(places: &[&Path], version: &str, arch: Arch) -> anyhow::Re
 /// A file of microcode, and its place in an archive.
 #[derive(Debug, Clone, Serialize, Deserialize)]
 pub(crate) struct Update {
-    /// Its path below a directory of firmware.
+    /// The path of the file, relative to a firmware directory.
     pub(crate) path: String,
     pub(crate) bytes: Range<usize>,
 }
@@ -140,9 +140,10 @@ fn of_enterprise_linux(place: &Path, root: &RootDir) -> Vec<String> {
         let path = real_path(place, format!("{directory}config")).ok().filter(|path| path.is_file());
         let Some(config) = path.and_then(|path| std::fs::read_to_string(path).ok()) else { continue };
         let mut keys = config.lines().filter_map(|line| line.split_whitespace().next());
-        let has = |file: &str| overrides.iter().any(|it| it == file);
-        let is_forbidden =
-            ["disallow", "disallow-early"].iter().any(|it| has(it) || has(&format!("{it}-{name}")));
+        let has = |file: &str| overrides.iter().any(|present| present == file);
+        let is_forbidden = ["disallow", "disallow-early"]
+            .iter()
+            .any(|marker| has(marker) || has(&format!("{marker}-{name}")));
         if !is_forbidden && keys.all(|key| key.starts_with('#') || UNRESTRICTED.contains(&key)) {
             directories.push(directory);
         }
@@ -155,7 +156,8 @@ fn of_enterprise_linux(place: &Path, root: &RootDir) -> Vec<String> {
 /// Debian adds a suffix to those that are safe only this early.
 fn is_of_intel(name: &str) -> bool {
     let numbers: Vec<&str> = name.trim_suffix(".initramfs").split('-').collect();
-    numbers.len() == 3 && numbers.iter().all(|it| it.len() == 2 && u8::from_str_radix(it, 16).is_ok())
+    numbers.len() == 3
+        && numbers.iter().all(|number| number.len() == 2 && u8::from_str_radix(number, 16).is_ok())
 }
 
 fn is_of_amd(name: &str) -> bool {

@@ -11,7 +11,7 @@ mod sets;
 mod signers;
 mod tree;
 
-pub(crate) use of_root::OfRoot;
+pub(crate) use of_root::ModulesOfRoot;
 pub(crate) use pack::{Packed, add_to, read};
 pub use select::Absent;
 pub(crate) use select::{select, select_with};

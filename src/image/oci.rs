@@ -185,8 +185,8 @@ fn copy(image: &str, platform: &Platform, directory: &Path, plain_http: bool) ->
 /// The errors of a real copy cannot tell, because they quote the registry.
 fn lacks_policy() -> Result<bool, ToolError> {
     let output = skopeo()?.args(["copy", "none", "none"]).output().map_err(|source| SKOPEO.io(source))?;
-    let said = String::from_utf8_lossy(&output.stderr);
-    Ok(NO_POLICY.iter().any(|words| said.contains(words)))
+    let stderr_text = String::from_utf8_lossy(&output.stderr);
+    Ok(NO_POLICY.iter().any(|words| stderr_text.contains(words)))
 }
 
 #[cfg(test)]

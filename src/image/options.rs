@@ -1,4 +1,4 @@
-//! The options of a build beside its root. They come from the command line, from a recipe, or from the last version.
+//! The options of a build other than its root. They come from the command line, from a recipe, or from the last version.
 
 use std::path::PathBuf;
 

@@ -1,4 +1,4 @@
-//! Carries the blobs of a built image from a proposer to an approver, who reads them and runs nothing.
+//! Transfers the blobs of a built image from a proposer to an approver, who reads them and runs nothing.
 
 use std::fs::File;
 use std::io::{self, BufRead, Read, Write};

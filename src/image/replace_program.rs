@@ -1,4 +1,4 @@
-//! Gives a stored release another program.
+//! Replaces the bootfabric program in a stored release.
 
 use fabric::id::ObjectId;
 use fabric::trust::Release;

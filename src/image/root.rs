@@ -171,7 +171,7 @@ pub(crate) struct Root {
     hidden: Vec<Vec<u8>>,
     /// The parts of kernels in archives, in its directory `root`.
     kernels: Option<TempDir>,
-    /// Its SELinux policy, if its init loads one.
+    /// The root's SELinux policy, if its init loads one.
     policy: Option<Policy>,
     account_files: Vec<AccountFile>,
     new_ids: Option<NewIds>,

@@ -8,7 +8,7 @@ use fabric::trust::{Release, RootMode, Statement};
 use model::kernel_features::modes::{Choice, WantedMode};
 use model::root_memory;
 
-use crate::build::{BuildRequest, Built, RootModules, Supplies, assemble, set_memory_needed};
+use crate::build::{BuildInputs, BuildRequest, Built, RootModules, assemble, set_memory_needed};
 use crate::build_store::BuildStore;
 use crate::earlier::{self, Earlier};
 use crate::progress::Progress;
@@ -147,7 +147,7 @@ impl<'a> Rebuild<'a> {
             options.own_kernel.then(|| earlier.kernel(&options, &root, &place.directory()?)).transpose()?;
         let wanted = update.root_mode.map_or_else(|| earlier.wanted_mode(&options), WantedMode::Named);
         let known = place.known.for_copy(release);
-        let supplies = Supplies { arch: release.arch, root, own_kernel, base, loaders, options, known };
-        assemble(&request, supplies, wanted, &ShimSource::None, place, progress)
+        let inputs = BuildInputs { arch: release.arch, root, own_kernel, base, loaders, options, known };
+        assemble(&request, inputs, wanted, &ShimSource::None, place, progress)
     }
 }

@@ -43,7 +43,7 @@ pub(crate) struct Programs<'a> {
     pub(crate) shell: bool,
 }
 
-/// These files, with the sizes of their parts.
+/// The files of a first stage that depend on neither kernel nor root, with the sizes of their parts.
 pub(crate) struct Base {
     pub(super) archive: Archive,
     pub(super) program: Vec<Part>,
@@ -87,7 +87,7 @@ impl Base {
     /// Takes it from an earlier first stage with these `parts`.
     pub(crate) fn of(earlier: &Archive, parts: &[Part]) -> Self {
         let of_kernel = [FACTS, ALWAYS_LOADED, kernel_features::FILE, rules::OF_IMAGE]
-            .map(|it| it.trim_start_matches('/'));
+            .map(|path| path.trim_start_matches('/'));
         let is_base = |name: &str| {
             let directory = format!("{name}/");
             !of_kernel.contains(&name) && !directory.starts_with(MODULES) && !directory.starts_with(FIRMWARE)

@@ -1,4 +1,4 @@
-//! What a first stage says about itself, and about the build that has made it.
+//! The metadata stored in a first stage: its contents, and the options of the build that made it.
 
 use std::path::PathBuf;
 
@@ -21,7 +21,7 @@ pub(crate) struct Facts {
     /// The version and the settings of zstd, if that compresses it.
     pub(crate) compressor: Option<String>,
     /// `None` if the build did not record them.
-    pub(crate) options: Option<Recorded>,
+    pub(crate) options: Option<RecordedOptions>,
 }
 
 impl Facts {
@@ -35,7 +35,7 @@ impl Facts {
 #[derive(Debug, Clone, Default, Serialize, Deserialize)]
 #[serde(default)]
 #[expect(clippy::struct_excessive_bools, reason = "they are independent flags")]
-pub(crate) struct Recorded {
+pub(crate) struct RecordedOptions {
     pub(crate) tools: Vec<PathBuf>,
     pub(crate) disk: bool,
     pub(crate) no_shell: bool,
@@ -58,9 +58,9 @@ pub(crate) struct Recorded {
 /// A part of the first stage and its size before compression.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Part {
-    /// Its display name.
+    /// The display name of the part.
     pub name: String,
-    /// Number of its files.
+    /// The number of files in the part.
     pub files: usize,
     /// The size of its files in bytes.
     pub bytes: u64,

@@ -58,7 +58,7 @@ enum Content {
 
 /// A file that names other files.
 pub(super) struct Text {
-    /// Its name in the image.
+    /// The name of the file in the image.
     pub(super) name: String,
     pub(super) path: PathBuf,
     pub(super) text: String,
@@ -220,8 +220,8 @@ impl Files {
     }
 
     fn insert(&mut self, name: &str, content: Content, size: u64) -> anyhow::Result<()> {
-        let is_plain =
-            !name.contains(|c: char| c == '\\' || c.is_control()) && name.split('/').all(|it| it != "..");
+        let is_plain = !name.contains(|c: char| c == '\\' || c.is_control())
+            && name.split('/').all(|component| component != "..");
         ensure!(
             is_plain && (1..=MAX_NAME).contains(&name.len()),
             "`{}` cannot be the name of a file: use 1 to {MAX_NAME} bytes, without `..`, backslashes and control characters",

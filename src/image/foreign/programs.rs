@@ -59,7 +59,8 @@ impl Pe {
             header.get(24 + usize::from(u16_at(header, 20)?)..)?.chunks(40).take(u16_at(header, 6)?.into());
         let has_arguments = sections.clone().any(|section| section.starts_with(b".cmdline"));
         let has_initrd = sections.clone().any(|section| section.starts_with(b".initrd"));
-        let ends = sections.filter_map(|it| Some(u64::from(u32_at(it, 16)?) + u64::from(u32_at(it, 20)?)));
+        let ends = sections
+            .filter_map(|section| Some(u64::from(u32_at(section, 16)?) + u64::from(u32_at(section, 20)?)));
         Some(Self {
             machine,
             subsystem: u16_at(header, 92)?,
@@ -152,8 +153,10 @@ pub(super) fn initrd(path: &Path) -> anyhow::Result<Option<String>> {
     );
     ensure!(!head.trim_ascii_start().starts_with(b"<"), "`{name}` is a web page: download the file itself");
     // Other errors do not count: a further archive in another format may follow the first.
-    let error =
-        Unpacked::open(path).and_then(Unpacked::finish).err().map(|it| format!("{it:#}").to_lowercase());
+    let error = Unpacked::open(path)
+        .and_then(Unpacked::finish)
+        .err()
+        .map(|error| format!("{error:#}").to_lowercase());
     let is_cut = error.is_some_and(|error| error.contains("unexpected end") || error.contains("cut off"));
     ensure!(!is_cut, "`{name}` is cut off: download or copy it again");
     Ok((!is_initrd(&head))

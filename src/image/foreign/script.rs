@@ -216,7 +216,8 @@ mod tests {
 
     fn lacked(directory: &str, text: &str) -> String {
         let all = missing(text, directory, &image());
-        let words = all.iter().map(|it| format!("{}{}", it.file, if it.is_fatal { "!" } else { "" }));
+        let words =
+            all.iter().map(|missing| format!("{}{}", missing.file, if missing.is_fatal { "!" } else { "" }));
         words.collect::<Vec<_>>().join(" ")
     }
 

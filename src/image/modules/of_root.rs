@@ -1,4 +1,4 @@
-//! Gives the first stage the drivers and the module settings of the root, and the root a complete module index.
+//! Adds the root's own drivers and module settings to the first stage, and a complete module index to the root.
 
 use std::collections::BTreeSet;
 
@@ -16,7 +16,7 @@ const UNREADABLE: &str = "The index of the kernel modules is out of date, and th
 
 /// What a root has for the modules of the image's kernel.
 #[derive(Debug)]
-pub(crate) struct OfRoot {
+pub(crate) struct ModulesOfRoot {
     own: Tree,
     /// The text of its `depmod.d`.
     depmod: String,
@@ -26,7 +26,7 @@ pub(crate) struct OfRoot {
     pub(crate) notes: BTreeSet<String>,
 }
 
-impl OfRoot {
+impl ModulesOfRoot {
     /// Reads `root`, which was surveyed with its kernels, and adds its drivers to the modules of `kernel`.
     pub(crate) fn join(root: &Root, kernel: &mut Kernel) -> anyhow::Result<Self> {
         let mut depmod = String::new();

@@ -29,15 +29,15 @@ pub(super) struct Group {
 /// All drivers for one kind of device, whatever their names.
 #[derive(Debug, Clone, Copy)]
 pub(super) struct Family {
-    /// Whether they drive network interfaces.
+    /// Whether these are drivers of network interfaces.
     pub(super) network: bool,
-    /// The architecture that needs them; `None` for all.
+    /// The architecture that needs the drivers; `None` for all.
     pub(super) arch: Option<Arch>,
-    /// The beginnings of the aliases of their devices.
+    /// The prefixes of the aliases of the drivers' devices.
     pub(super) buses: &'static [&'static str],
-    /// Their directories below `kernel/drivers/`.
+    /// The directories of the drivers below `kernel/drivers/`.
     pub(super) directories: &'static [&'static str],
-    /// The beginnings of paths in these directories that are left out.
+    /// The prefixes of paths in `directories` that are left out.
     pub(super) except: &'static [&'static str],
     /// Drivers that need one of these modules are left out.
     pub(super) unless_needing: &'static [&'static str],
@@ -48,7 +48,7 @@ pub(super) struct Family {
 /// A named set.
 #[derive(Debug, Clone, Copy)]
 pub struct ModuleSet {
-    /// Its name.
+    /// The name of the set.
     pub name: &'static str,
     pub(super) groups: &'static [Group],
     pub(super) families: &'static [Family],

@@ -42,14 +42,14 @@ pub(super) struct Descriptor {
     pub(super) digest: Digest,
     /// The size of the content in bytes.
     pub(super) size: u64,
-    platform: Option<Written>,
+    platform: Option<RawPlatform>,
     #[serde(default)]
     annotations: BTreeMap<String, String>,
 }
 
 /// A platform as a document has it.
 #[derive(Debug, Clone, Deserialize)]
-struct Written {
+struct RawPlatform {
     architecture: String,
     os: String,
     #[serde(default)]
@@ -60,7 +60,7 @@ struct Written {
 #[derive(Debug, Deserialize)]
 pub(super) struct ImageConfig {
     #[serde(flatten)]
-    platform: Option<Written>,
+    platform: Option<RawPlatform>,
     #[serde(default)]
     rootfs: RootFs,
 }
@@ -71,7 +71,7 @@ struct RootFs {
     diff_ids: Vec<Digest>,
 }
 
-impl Written {
+impl RawPlatform {
     /// Returns the platform, if images can be built for it.
     fn known(&self) -> Option<Platform> {
         let arch = arch::ALL.into_iter().find(|arch| arch::debian(*arch) == self.architecture)?;
@@ -87,7 +87,7 @@ impl Written {
 }
 
 /// The manifest that an index has for a platform.
-pub(super) struct Chosen {
+pub(super) struct ChosenManifest {
     pub(super) manifest: Descriptor,
     /// The variant, as the index names it.
     pub(super) variant: Option<String>,
@@ -114,10 +114,12 @@ impl Descriptor {
 
 impl Index {
     /// Chooses among the variants of the image `name`.
-    pub(super) fn choose(self, name: &str, wanted: &Platform) -> anyhow::Result<Chosen> {
+    pub(super) fn choose(self, name: &str, wanted: &Platform) -> anyhow::Result<ChosenManifest> {
         let mut offered = Vec::new();
         for (position, manifest) in self.manifests.iter().enumerate() {
-            offered.extend(manifest.platform.as_ref().and_then(Written::known).map(|it| (position, it)));
+            offered.extend(
+                manifest.platform.as_ref().and_then(RawPlatform::known).map(|platform| (position, platform)),
+            );
         }
         let best = wanted.choose(offered.iter().map(|(position, platform)| (*position, platform)));
         // The only entry may be an index, or have its platform in its configuration.
@@ -126,13 +128,17 @@ impl Index {
         let Some(manifest) = position.and_then(|position| self.manifests.get(position)) else {
             let platforms = self.manifests.iter().filter_map(|manifest| manifest.platform.as_ref());
             let there: Vec<_> =
-                platforms.map(Written::text).filter(|text| text != "unknown/unknown").collect();
+                platforms.map(RawPlatform::text).filter(|text| text != "unknown/unknown").collect();
             let there = if there.is_empty() { "none".into() } else { there.join(", ") };
             return Err(other_platform(name, wanted, &there));
         };
-        let platform = manifest.platform.as_ref().and_then(Written::known);
+        let platform = manifest.platform.as_ref().and_then(RawPlatform::known);
         let note = platform.as_ref().and_then(|chosen| chosen.note(offered.iter().map(|(_, other)| other)));
-        Ok(Chosen { manifest: manifest.clone(), variant: platform.and_then(|it| it.variant), note })
+        Ok(ChosenManifest {
+            manifest: manifest.clone(),
+            variant: platform.and_then(|platform| platform.variant),
+            note,
+        })
     }
 }
 
@@ -141,7 +147,9 @@ impl ImageConfig {
     pub(super) fn check(&self, name: &str, wanted: &Platform) -> anyhow::Result<Option<String>> {
         let Some(written) = &self.platform else { return Ok(None) };
         // Often only the index names the variant.
-        let fits = |it: &Platform| wanted.accepts(it) || it.arch == wanted.arch && it.variant.is_none();
+        let fits = |platform: &Platform| {
+            wanted.accepts(platform) || platform.arch == wanted.arch && platform.variant.is_none()
+        };
         let platform =
             written.known().filter(fits).ok_or_else(|| other_platform(name, wanted, &written.text()))?;
         Ok(platform.note(std::iter::empty()))

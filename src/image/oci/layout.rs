@@ -11,7 +11,7 @@ use linux::archive::Unpacked;
 use linux::file_head;
 use serde::Deserialize;
 
-use super::document::{Chosen, Descriptor, Document, ImageConfig, Index, Manifest};
+use super::document::{ChosenManifest, Descriptor, Document, ImageConfig, Index, Manifest};
 use super::{Digest, MAX_DOCUMENT, MAX_INDEXES, MAX_LAYERS, Opened, Platform};
 use crate::progress::{Progress, Step};
 use crate::root::RootSource;
@@ -25,7 +25,7 @@ const PIECE: usize = 1 << 18;
 pub(super) struct Layout {
     pub(super) directory: PathBuf,
     pub(super) tag: Option<String>,
-    /// Its name for errors.
+    /// The name of the layout, for errors.
     pub(super) name: String,
     /// The wanted variant.
     pub(super) platform: Platform,
@@ -78,7 +78,7 @@ impl Layout {
     }
 
     /// Returns the image with the right tag.
-    fn choose(&self, index: Index) -> anyhow::Result<Chosen> {
+    fn choose(&self, index: Index) -> anyhow::Result<ChosenManifest> {
         let names = |all: &[Descriptor]| {
             let names: Vec<_> = all.iter().map(|one| one.name().unwrap_or("one without a name")).collect();
             if names.is_empty() { "no image".into() } else { names.join(", ") }

@@ -11,7 +11,7 @@ pub enum ImageSource {
     Root(PathBuf),
     /// `oci:DIR[:TAG]`: an OCI image layout.
     Layout {
-        /// Its directory.
+        /// The directory of the layout.
         directory: PathBuf,
         /// Which image of the layout to take; `None`: the only one.
         tag: Option<String>,

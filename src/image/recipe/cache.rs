@@ -52,7 +52,7 @@ pub struct Entry {
     pub used: u64,
     #[serde(skip)]
     request: String,
-    /// The same time, exact enough to order entries.
+    /// The time in `used`, exact enough to order entries.
     #[serde(skip)]
     touched: SystemTime,
 }

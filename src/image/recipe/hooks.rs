@@ -212,7 +212,9 @@ pub(super) fn write_files(files: &[PlacedFile], archive: &Path) -> anyhow::Resul
     for file in files {
         let stamp = || match &file.content {
             Content::Bytes(_) => None,
-            Content::File(path) => path.metadata().ok().map(|it| (it.len(), it.modified().ok())),
+            Content::File(path) => {
+                path.metadata().ok().map(|metadata| (metadata.len(), metadata.modified().ok()))
+            }
         };
         let before = stamp();
         let (size, content): (u64, Box<dyn Read>) = match &file.content {

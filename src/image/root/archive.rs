@@ -26,7 +26,7 @@ pub(super) struct ArchiveFile {
     file: File,
     /// Whether it must end properly. Some tools leave the end mark of a layer out, but a layer has a digest.
     needs_end: bool,
-    /// Its length and time when it was opened.
+    /// The file's length and modification time when it was opened.
     stamp: (u64, SystemTime),
     /// The hash of its content, once all of that was read.
     hash: OnceLock<blake3::Hash>,
@@ -63,7 +63,7 @@ impl ArchiveFile {
         };
         let content = open().with_context(|| self.unreadable())?;
         let is_slow = matches!(content, Unpacked::Program(..)) && self.hash.get().is_none();
-        let hashed = Hashed {
+        let hashed = HashingReader {
             content,
             hasher: blake3::Hasher::new(),
             spool: is_slow.then(|| Spool::new(&SPOOLED)).flatten(),
@@ -126,13 +126,13 @@ impl Drop for Spool {
 }
 
 /// Hashes what is read.
-pub(super) struct Hashed {
+pub(super) struct HashingReader {
     content: Unpacked,
     hasher: blake3::Hasher,
     spool: Option<Spool>,
 }
 
-impl Read for Hashed {
+impl Read for HashingReader {
     fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
         let length = self.content.read(buffer)?;
         let bytes = buffer.get(..length).unwrap_or_default();
@@ -145,7 +145,7 @@ impl Read for Hashed {
 /// One pass over an archive.
 pub(super) struct Archive<'a> {
     pub(super) file: &'a ArchiveFile,
-    pub(super) reader: TarReader<BufReader<Hashed>>,
+    pub(super) reader: TarReader<BufReader<HashingReader>>,
     /// How many members were read.
     count: usize,
 }
@@ -165,7 +165,7 @@ impl Archive<'_> {
         let end = if file.needs_end && self.count > 0 { self.reader.check_end() } else { Ok(()) };
         let mut rest = self.reader.into_inner();
         io::copy(&mut rest, &mut io::sink()).with_context(|| file.unreadable())?;
-        let Hashed { content, hasher, spool } = rest.into_inner();
+        let HashingReader { content, hasher, spool } = rest.into_inner();
         content.finish().with_context(|| file.unreadable())?;
         end.map_err(|source| file.refuse(source))?;
         let hash = hasher.finalize();

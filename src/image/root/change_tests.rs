@@ -31,7 +31,7 @@ enum RootEdit {
     Rename,
     /// The source is written again.
     Overwrite,
-    /// The same, and the files keep their times.
+    /// The source is written again, and the files keep their times.
     KeepTimes,
     /// An archive keeps so many 16ths of its bytes, and a directory of its files.
     Cut(usize),

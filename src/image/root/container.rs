@@ -1,4 +1,4 @@
-//! What a root from a container image has that a machine trips over.
+//! Finds what keeps a container image from working on a machine: masked units, and dangling links into `/var`.
 
 use std::collections::{HashMap, HashSet};
 
@@ -30,7 +30,9 @@ impl Root {
         let members: HashMap<_, _> = self.members().collect();
         let is_masked = |unit: &&str| {
             let member = members.get(format!("etc/systemd/system/{unit}").as_bytes());
-            member.is_some_and(|it| it.link == b"/dev/null" || it.kind == Kind::File && it.size == 0)
+            member.is_some_and(|member| {
+                member.link == b"/dev/null" || member.kind == Kind::File && member.size == 0
+            })
         };
         let masked: Vec<&str> = NEEDED_UNITS.into_iter().filter(is_masked).collect();
         if masked.is_empty() {

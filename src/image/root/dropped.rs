@@ -1,4 +1,4 @@
-//! Names what a source has and its image lacks, and owners and modes that cannot be right.
+//! Reports what was left out when a source became an image, and owners and modes that cannot be right.
 
 use std::collections::HashMap;
 
@@ -72,8 +72,10 @@ impl Root {
     pub(crate) fn owner_note(&self) -> Option<String> {
         let matters =
             |path: &[u8]| path == b"etc/passwd" || rules::INITS.iter().any(|init| init.as_bytes() == path);
-        let (path, member) =
-            self.members().filter(|(path, member)| matters(path) && member.uid != 0).min_by_key(|it| it.0)?;
+        let (path, member) = self
+            .members()
+            .filter(|(path, member)| matters(path) && member.uid != 0)
+            .min_by_key(|entry| entry.0)?;
         Some(format!(
             "Warning: /{} belongs to user {}, who can then become root on every machine. Unpack the root with sudo, or \
              build from its tar.",

@@ -5,15 +5,15 @@ use std::collections::HashMap;
 use linux::root_dir::RootDir;
 
 use super::Root;
-use crate::accounts::{Accounts, MAX_TEXT, Renumbering, Shift, read_text};
+use crate::accounts::{Accounts, IdChange, MAX_TEXT, Renumbering, read_text};
 use crate::tar::{Kind, Member};
 
 /// A file with users or groups.
 #[derive(Debug)]
 pub(super) struct AccountFile {
-    /// Its usual name, such as `etc/passwd`.
+    /// The usual name of the file, such as `etc/passwd`.
     pub(super) name: Vec<u8>,
-    /// All its names. Any of them may come with the content.
+    /// All names of the file. Any of them may come with the content.
     pub(super) names: Vec<Vec<u8>>,
     pub(super) text: Vec<u8>,
 }
@@ -54,7 +54,7 @@ pub(super) fn of_directory(root: &RootDir, found: &[Member]) -> Vec<AccountFile>
 
 impl Root {
     /// Packs it with the ids of the `earlier` accounts. Returns what that changes.
-    pub(crate) fn keep_ids(&mut self, earlier: &Accounts) -> anyhow::Result<Vec<Shift>> {
+    pub(crate) fn keep_ids(&mut self, earlier: &Accounts) -> anyhow::Result<Vec<IdChange>> {
         let files = &self.account_files;
         let read =
             |name: &str| files.iter().find(|file| file.name == name.as_bytes()).map(|file| file.text.clone());

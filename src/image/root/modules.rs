@@ -1,4 +1,4 @@
-//! What a root says about kernel modules: its settings for kmod, and its DKMS drivers.
+//! Reads a root's kmod settings and its DKMS drivers.
 
 use std::collections::{BTreeMap, BTreeSet, HashMap, HashSet};
 

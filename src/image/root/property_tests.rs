@@ -42,7 +42,7 @@ struct Made {
 enum Form {
     Directory,
     File(Vec<u8>),
-    /// Its length in blocks of 64 KiB; the last of them is written.
+    /// A sparse file of this many blocks of 64 KiB; the last of them is written.
     Sparse(u8),
     Symlink(String),
     /// To the nth file.
@@ -261,7 +261,8 @@ fn run(command: &mut Command) {
     assert!(output.status.success(), "{command:?}: {}", String::from_utf8_lossy(&output.stderr));
 }
 
-/// Its entries fill many blocks, which the kernel finds by the index. The link's inode number is far from those beside it.
+/// The directory's entries fill many blocks, which the kernel finds by the index.
+/// The link's inode number is far from those beside it.
 #[test]
 fn a_huge_directory_is_read_by_all() {
     if !netlab::ready_or_skip().unwrap() {

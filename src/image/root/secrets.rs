@@ -12,9 +12,9 @@ use serde::Serialize;
 /// Something in an image that looks secret.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize)]
 pub struct Secret {
-    /// Its path in the root.
+    /// The path of the file in the root.
     pub path: String,
-    /// What it is.
+    /// The kind of secret.
     pub kind: &'static str,
 }
 

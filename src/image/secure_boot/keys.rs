@@ -53,9 +53,9 @@ impl fmt::Display for Role {
 /// A key that signs images and stays in a PKCS#11 token.
 #[derive(Debug, Clone)]
 pub struct Token {
-    /// Its URI (RFC 7512).
+    /// The PKCS#11 URI of the key (RFC 7512).
     pub uri: String,
-    /// The file with its certificate.
+    /// The file with the key's certificate.
     pub certificate: PathBuf,
 }
 

@@ -1,4 +1,4 @@
-//! Reads the files with which an operator allows the option ROMs of cards: certificates, or lists of hashes.
+//! Reads the files with which an operator allows the option ROMs of PCI cards: certificates, or lists of hashes.
 
 use std::path::Path;
 

@@ -1,4 +1,4 @@
-//! Reads from the stored shim and GRUB of a version what firmware needs to start them, and what they revoke.
+//! Reads a version's stored shim and GRUB: what firmware needs to start them, and what they revoke.
 
 use std::ops::Range;
 
