@@ -41,13 +41,13 @@ const MAX_MESSAGE: usize = 200;
 /// A command to run as root.
 #[derive(Debug)]
 pub struct Job {
-    /// Name of its unit. Two jobs with one name never run at once.
+    /// Name of the job's unit. Two jobs with one name never run at once.
     pub unit: String,
     /// The program and its arguments.
     pub words: Vec<String>,
-    /// Its environment variables.
+    /// The environment variables of the command.
     pub variables: Vec<(&'static str, String)>,
-    /// The time after which it is stopped.
+    /// The time after which the command is stopped.
     pub timeout: Duration,
     /// Whether systemd puts its output into the journal. Otherwise the last line explains a failure.
     pub uses_journal: bool,
@@ -121,7 +121,7 @@ impl Runner {
 /// Runs one of the system's own programs as a child of the node, and ends its process group after `limit`.
 ///
 /// # Errors
-/// Its messages, if it fails.
+/// The program's messages, if it fails.
 pub async fn execute(words: &[impl AsRef<str>], limit: Duration) -> Result<(), Failed> {
     run_in_group(words, &[], None, time_limit(limit)).await?.judge(all_lines)
 }
@@ -129,7 +129,7 @@ pub async fn execute(words: &[impl AsRef<str>], limit: Duration) -> Result<(), F
 /// Like [`execute`], and returns the program's standard output.
 ///
 /// # Errors
-/// Its messages, if it fails.
+/// The program's messages, if it fails.
 pub async fn output(words: &[impl AsRef<str>], limit: Duration) -> Result<String, Failed> {
     output_despite(words, &[], limit).await
 }
@@ -137,7 +137,7 @@ pub async fn output(words: &[impl AsRef<str>], limit: Duration) -> Result<String
 /// Like [`output`], but the exit statuses in `harmless` are no failure.
 ///
 /// # Errors
-/// Its messages, if it fails.
+/// The program's messages, if it fails.
 pub async fn output_despite(
     words: &[impl AsRef<str>],
     harmless: &[i32],
@@ -220,9 +220,9 @@ async fn run_in_group(
     variables: &[(&str, String)],
     stdout: Option<io::PipeWriter>,
     limit: impl Future<Output = String>,
-) -> Result<Ended, Failed> {
+) -> Result<Exited, Failed> {
     let Some((program, arguments)) = words.split_first() else {
-        return Ok(Ended { code: Some(0), said: String::new() });
+        return Ok(Exited { code: Some(0), messages: String::new() });
     };
     let (reader, writer) = io::pipe()?;
     let mut child = unpin_child(&mut Command::new(program.as_ref()))
@@ -331,31 +331,31 @@ impl Output {
     }
 
     /// Returns the result of a command that ended with this exit status, or by a signal.
-    async fn end(mut self, code: Option<i32>) -> Ended {
+    async fn end(mut self, code: Option<i32>) -> Exited {
         let _ = timeout(LAST_OUTPUT, self.read_to_end()).await;
         if let Some(mut pipe) = self.pipe {
             // A daemon has inherited the pipe, and would die if it were closed. The task ends with the daemon.
             tokio::spawn(async move { tokio::io::copy(&mut pipe, &mut tokio::io::sink()).await });
         }
-        Ended { code, said: String::from_utf8_lossy(&self.tail).trim().to_owned() }
+        Exited { code, messages: String::from_utf8_lossy(&self.tail).trim().to_owned() }
     }
 }
 
 /// A command that has ended by itself.
-struct Ended {
+struct Exited {
     /// `None` after a signal.
     code: Option<i32>,
-    /// The end of its messages.
-    said: String,
+    /// The end of the command's messages.
+    messages: String,
 }
 
-impl Ended {
-    /// Returns its result. `explain` picks the reason of a failure from its messages.
+impl Exited {
+    /// Turns the exit status into a result. `explain` picks the reason for a failure from the command's messages.
     fn judge(self, explain: fn(&str) -> String) -> Result<(), Failed> {
         let why = match self.code {
             Some(0) => return Ok(()),
-            Some(code) if self.said.is_empty() => exit_status(code),
-            Some(_) => explain(&self.said),
+            Some(code) if self.messages.is_empty() => exit_status(code),
+            Some(_) => explain(&self.messages),
             None => "killed by a signal".to_owned(),
         };
         Err(Failed { code: self.code, why })
@@ -366,13 +366,13 @@ fn exit_status(code: i32) -> String {
     format!("exit status: {code}")
 }
 
-fn last_line(said: &str) -> String {
-    said.lines().next_back().unwrap_or_default().trim().to_owned()
+fn last_line(messages: &str) -> String {
+    messages.lines().next_back().unwrap_or_default().trim().to_owned()
 }
 
 /// Joins the lines. `mount` and others give the reason first, and end with advice.
-fn all_lines(said: &str) -> String {
-    said.lines().map(str::trim).collect::<Vec<_>>().join(", ").chars().take(MAX_MESSAGE).collect()
+fn all_lines(messages: &str) -> String {
+    messages.lines().map(str::trim).collect::<Vec<_>>().join(", ").chars().take(MAX_MESSAGE).collect()
 }
 
 #[cfg(test)]

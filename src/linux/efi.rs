@@ -30,9 +30,9 @@ pub const PERSISTENT: u32 = 0x07;
 /// The name of a variable.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Variable {
-    /// Its name.
+    /// The name of the variable, without the GUID.
     pub name: &'static str,
-    /// The GUID of its vendor, in lower case.
+    /// The GUID of the variable's vendor, in lower case.
     pub vendor: &'static str,
 }
 

@@ -77,9 +77,9 @@ pub fn mac_address(interface: &str) -> anyhow::Result<String> {
 /// Whether `interface` exists, and has no Ethernet address. That is so for WireGuard and most other tunnels.
 pub fn lacks_ethernet(interface: &str) -> bool {
     let own: Vec<_> =
-        getifaddrs().into_iter().flatten().filter(|it| it.interface_name == interface).collect();
+        getifaddrs().into_iter().flatten().filter(|entry| entry.interface_name == interface).collect();
     let is_ethernet = |entry: &InterfaceAddress| {
-        entry.address.is_some_and(|it| it.as_link_addr().is_some_and(|it| it.halen() == 6))
+        entry.address.is_some_and(|address| address.as_link_addr().is_some_and(|link| link.halen() == 6))
     };
     !own.is_empty() && !own.iter().any(is_ethernet)
 }

@@ -1,4 +1,4 @@
-//! Ethernet addresses, read as switches, labels and spreadsheets spell them.
+//! MAC addresses, parsed in the notations of switches, labels and spreadsheets.
 
 use std::fmt;
 use std::str::FromStr;

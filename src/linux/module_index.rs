@@ -54,9 +54,9 @@ impl fmt::Display for ModuleName {
 /// A loadable module.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Module {
-    /// Its file, relative to the directory of the index.
+    /// The module's file, relative to the directory of the index.
     pub path: String,
-    /// All modules that it needs, the nearest first; they are loaded in the opposite order.
+    /// All modules that this one needs, the nearest first; they are loaded in the opposite order.
     pub needs: Vec<ModuleName>,
 }
 

@@ -8,7 +8,7 @@ use std::path::Path;
 
 /// The directory of the limits for IPv4.
 pub const DIRECTORY: &str = "/proc/sys/net/ipv4/neigh/default";
-/// The same for IPv6.
+/// The directory of the limits for IPv6.
 pub const IPV6_DIRECTORY: &str = "/proc/sys/net/ipv6/neigh/default";
 /// Below the first limit the kernel keeps all entries. Above the second it drops those that are five seconds old. The
 /// third is the size of the table.

@@ -46,9 +46,9 @@ pub enum Node {
     Nothing,
     /// A regular file.
     File {
-        /// Its bytes.
+        /// The content of the file.
         content: Vec<u8>,
-        /// Its permissions and ownership.
+        /// The permissions and ownership of the file.
         owner: Owner,
     },
     /// A symbolic link to this target.

@@ -93,7 +93,7 @@ pub struct Superblock {
 }
 
 impl Superblock {
-    /// Its byte range in the squashfs.
+    /// The byte range of the superblock in the squashfs.
     pub const RANGE: Range<u64> = 0..SUPERBLOCK;
 
     /// Reads it from `source`, where [`Superblock::RANGE`] must have arrived.

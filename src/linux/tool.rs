@@ -74,7 +74,7 @@ pub const DEBUGFS: Tool = Tool::new("debugfs", "e2fsprogs");
 pub const SETPRIV: Tool = Tool::new("setpriv", "util-linux");
 /// Makes the boot loader of disks.
 pub const GRUB_MKIMAGE: Tool = Tool::new("grub-mkimage", "grub-common");
-/// The same on Enterprise Linux.
+/// Makes the boot loader of disks: the name of [`GRUB_MKIMAGE`] on Enterprise Linux.
 pub const GRUB2_MKIMAGE: Tool = Tool::new("grub2-mkimage", "grub-common");
 /// Speaks IPMI.
 pub const IPMITOOL: Tool = Tool::new("ipmitool", "ipmitool");
@@ -101,7 +101,7 @@ pub enum ToolError {
     Missing {
         /// Name of the program.
         name: &'static str,
-        /// Its Debian package.
+        /// The Debian package that contains the program.
         package: &'static str,
     },
     /// The program lacks something that we use.
@@ -109,7 +109,7 @@ pub enum ToolError {
     TooOld {
         /// Name of the program.
         name: &'static str,
-        /// Its version.
+        /// The installed version.
         found: Version,
         /// The first version that would do.
         oldest: Version,

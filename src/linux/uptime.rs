@@ -1,4 +1,4 @@
-//! Since when the kernel runs (proc(5), random(4)).
+//! Reads the kernel's uptime and boot id (proc(5), random(4)).
 
 use std::time::Duration;
 use std::{fs, io};

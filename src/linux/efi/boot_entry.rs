@@ -18,13 +18,13 @@ const DESCRIPTION_AT: usize = 6;
 /// The partition with the boot loader, on a disk with a GPT.
 #[derive(Debug, Clone, Copy)]
 pub struct BootPartition {
-    /// Its number, from 1.
+    /// The number of the partition, from 1.
     pub number: u32,
-    /// Its first block.
+    /// The first block of the partition.
     pub start: u64,
-    /// The number of its blocks.
+    /// The length of the partition in blocks.
     pub blocks: u64,
-    /// Its GUID, as the table stores it.
+    /// The GUID of the partition, as the table stores it.
     pub guid: [u8; 16],
 }
 

@@ -7,7 +7,7 @@ use crate::little_endian::{u16_at, u32_at};
 /// The log, if the machine has a TPM and securityfs is mounted.
 pub const FILE: &str = "/sys/kernel/security/tpm0/binary_bios_measurements";
 
-/// The register into which firmware measures the drivers of NICs.
+/// The TPM register (PCR) into which firmware measures the drivers of PCI cards.
 const DRIVERS: u32 = 2;
 /// `EV_EFI_BOOT_SERVICES_DRIVER` and `EV_EFI_RUNTIME_SERVICES_DRIVER`.
 const DRIVER_EVENTS: [u32; 2] = [0x8000_0004, 0x8000_0005];

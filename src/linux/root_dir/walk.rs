@@ -20,7 +20,7 @@ const ACL: &str = "system.posix_acl_access";
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Links {
     None,
-    /// Those that only root can have made or moved.
+    /// Links that only root can have made or moved.
     OfRoot,
     All,
 }
@@ -79,7 +79,8 @@ pub(super) fn open(
             entered.pop();
             continue;
         }
-        let (directory, access) = entered.last().map_or((top, Access::Nothing), |(it, access)| (it, *access));
+        let (directory, access) =
+            entered.last().map_or((top, Access::Nothing), |(directory, access)| (directory, *access));
         if let Ok(target) = readlinkat(directory, part.as_os_str()) {
             followed += 1;
             if links == Links::None || followed > MAX_LINKS {

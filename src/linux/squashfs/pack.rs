@@ -61,9 +61,9 @@ pub enum PackError {
     /// A file that Linux or the format does not allow.
     #[error("`/{}` {why}: change or remove it", String::from_utf8_lossy(path).escape_debug())]
     Refused {
-        /// Its path.
+        /// The path of the file.
         path: Vec<u8>,
-        /// What is wrong with it.
+        /// What is wrong with the file.
         why: &'static str,
     },
     /// The tables are larger than a reader accepts.
@@ -94,9 +94,9 @@ pub enum Kind<'a> {
 /// A file to add, without its content.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Entry<'a> {
-    /// Its path, without a leading `/`.
+    /// The path of the file, without a leading `/`.
     pub path: &'a [u8],
-    /// Its kind.
+    /// The file type.
     pub kind: Kind<'a>,
     /// Permissions, with the setuid, setgid and sticky bits.
     pub mode: u16,

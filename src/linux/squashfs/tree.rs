@@ -71,7 +71,7 @@ pub(super) enum Node {
 /// A block of content, which is decompressed as a unit.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) struct Piece {
-    /// Its offset in the squashfs.
+    /// The offset of the block in the squashfs.
     pub(super) start: u64,
     pub(super) length: u32,
     pub(super) packed: bool,

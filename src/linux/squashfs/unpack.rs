@@ -33,7 +33,7 @@ use super::{Source, SquashfsError};
 
 /// Size of a portion in squashfs bytes. A portion waits for all its bytes, so small ones start sooner.
 const PORTION: u64 = 64 << 10;
-/// Number of entries in a [`Portion::Empty`].
+/// Number of entries in a [`WorkItem::Empty`].
 const EMPTY: usize = 256;
 /// Queued portions for each thread.
 const AHEAD: usize = 2;
@@ -41,7 +41,7 @@ const AHEAD: usize = 2;
 const MAX_THREADS: usize = 32;
 
 /// Work for one thread.
-enum Portion {
+enum WorkItem {
     /// Entries without content.
     Empty(Range<usize>),
     /// Adjacent pieces.
@@ -148,17 +148,17 @@ impl<'a, S: Source> Work<'a, S> {
     }
 
     /// Queues all portions, each when its bytes have arrived.
-    fn queue(&self, portions: &SyncSender<Portion>) -> anyhow::Result<()> {
+    fn queue(&self, portions: &SyncSender<WorkItem>) -> anyhow::Result<()> {
         // The threads empty the queue even after a failure, so sending does not block.
         for first in (0..self.tree.entries.len()).step_by(EMPTY) {
-            let _ = portions.send(Portion::Empty(first..self.tree.entries.len().min(first + EMPTY)));
+            let _ = portions.send(WorkItem::Empty(first..self.tree.entries.len().min(first + EMPTY)));
         }
         let mut waiting = split(&self.tree.pieces);
         while !waiting.is_empty() && self.failure.get().is_none() {
             waiting.retain(|(bytes, pieces)| {
                 let ready = self.source.holds(bytes.clone());
                 if ready {
-                    let _ = portions.send(Portion::Pieces(pieces.clone()));
+                    let _ = portions.send(WorkItem::Pieces(pieces.clone()));
                 }
                 !ready
             });
@@ -192,18 +192,18 @@ struct Worker<'a, S> {
     stored: Vec<u8>,
     content: Vec<u8>,
     /// The last file, as its next piece often follows.
-    open: Option<Open>,
+    open: Option<OpenFile>,
 }
 
 /// A file that is being written.
-struct Open {
+struct OpenFile {
     entry: usize,
     file: File,
     /// The range that was written since it was opened.
     written: Range<u64>,
 }
 
-impl Drop for Open {
+impl Drop for OpenFile {
     /// Flushes and drops the cached pages, so that on zram all threads compress, instead of one at the end.
     fn drop(&mut self) {
         let number = |number| i64::try_from(number).unwrap_or(0);
@@ -219,7 +219,7 @@ impl<'a, S: Source> Worker<'a, S> {
         Self { work, stored: Vec::new(), content, open: None }
     }
 
-    fn take(mut self, portions: &Mutex<Receiver<Portion>>) {
+    fn take(mut self, portions: &Mutex<Receiver<WorkItem>>) {
         loop {
             let portion = portions.lock().recv();
             let Ok(portion) = portion else { break };
@@ -233,15 +233,15 @@ impl<'a, S: Source> Worker<'a, S> {
         self.work.worked.fetch_add(processor_time(), Ordering::Relaxed);
     }
 
-    fn unpack(&mut self, portion: Portion) -> anyhow::Result<()> {
+    fn unpack(&mut self, portion: WorkItem) -> anyhow::Result<()> {
         match portion {
-            Portion::Empty(numbers) => {
+            WorkItem::Empty(numbers) => {
                 for entry in self.work.tree.entries.get(numbers).unwrap_or_default() {
                     let full = self.work.to.join(&entry.path);
                     make_empty(entry, &full).map_err(unpack_error(&full))?;
                 }
             }
-            Portion::Pieces(numbers) => {
+            WorkItem::Pieces(numbers) => {
                 let mut decompressor = Decompressor::new().map_err(SquashfsError::from)?;
                 for piece in self.work.tree.pieces.get(numbers).unwrap_or_default() {
                     self.load(piece, &mut decompressor).map_err(SquashfsError::from)?;
@@ -281,7 +281,7 @@ impl<'a, S: Source> Worker<'a, S> {
                 Some(open) if open.entry == part.entry => open,
                 other => {
                     let written = part.at..part.at;
-                    other.insert(Open { entry: part.entry, file: create(&full)?, written })
+                    other.insert(OpenFile { entry: part.entry, file: create(&full)?, written })
                 }
             };
             for (offset, run) in data_runs(content) {

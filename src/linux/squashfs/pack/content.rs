@@ -35,7 +35,7 @@ pub(super) struct Extent {
 enum Step {
     /// A block of this many bytes.
     Block(usize, Ticket),
-    /// The same, with the hash of an earlier block.
+    /// A block of this many bytes that equals the earlier block with this hash.
     Duplicate(usize, blake3::Hash),
     Hole(usize),
     EndOfFile,
@@ -181,7 +181,7 @@ fn is_zero(bytes: &[u8]) -> bool {
 
 /// The first copy of a block in the output. Its file equals no earlier one, so it is never overwritten.
 #[derive(Clone, Copy)]
-struct Place {
+struct BlockLocation {
     start: u64,
     length: usize,
     is_reused: bool,
@@ -199,7 +199,7 @@ struct Output {
     /// The start of each different content, by that hash.
     known: HashMap<blake3::Hash, u64>,
     /// The blocks by the hashes of their content.
-    places: HashMap<blake3::Hash, Place>,
+    places: HashMap<blake3::Hash, BlockLocation>,
     packed: Packed,
 }
 
@@ -221,7 +221,8 @@ impl Output {
     }
 
     fn read_back(&mut self, hash: blake3::Hash) -> io::Result<Block> {
-        let Place { start, length, is_reused } = *self.places.get(&hash).ok_or(io::ErrorKind::NotFound)?;
+        let BlockLocation { start, length, is_reused } =
+            *self.places.get(&hash).ok_or(io::ErrorKind::NotFound)?;
         self.file.flush()?;
         let mut stored = vec![0; length];
         self.file.get_ref().read_exact_at(&mut stored, start)?;
@@ -229,7 +230,7 @@ impl Output {
     }
 
     fn block(&mut self, length: u64, block: &Block) -> io::Result<()> {
-        let place = Place { start: self.end, length: block.stored.len(), is_reused: block.is_reused };
+        let place = BlockLocation { start: self.end, length: block.stored.len(), is_reused: block.is_reused };
         self.places.entry(block.hash).or_insert(place);
         self.file.write_all(&block.stored)?;
         self.end += block.stored.len() as u64;

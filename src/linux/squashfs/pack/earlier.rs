@@ -24,7 +24,7 @@ pub(super) fn label(level: i32) -> String {
 
 /// A block in the file.
 #[derive(Debug, Clone, Copy)]
-struct Place {
+struct BlockLocation {
     start: u64,
     length: u32,
     /// The checksum of the stored bytes, because a failing disk can return others when they are read again.
@@ -37,7 +37,7 @@ pub struct Earlier {
     file: File,
     pub(super) level: i32,
     /// The blocks by the hashes of their content.
-    blocks: HashMap<blake3::Hash, Place>,
+    blocks: HashMap<blake3::Hash, BlockLocation>,
 }
 
 impl Earlier {
@@ -98,7 +98,7 @@ fn examine(
     file: &File,
     piece: &Piece,
     decompressor: &mut Decompressor<'_>,
-) -> io::Result<(blake3::Hash, Place)> {
+) -> io::Result<(blake3::Hash, BlockLocation)> {
     let mut stored = vec![0; piece.length as usize];
     file.read_exact_at(&mut stored, piece.start)?;
     let hash = if piece.packed {
@@ -106,7 +106,7 @@ fn examine(
     } else {
         blake3::hash(&stored)
     };
-    Ok((hash, Place { start: piece.start, length: piece.length, checksum: checksum(&stored) }))
+    Ok((hash, BlockLocation { start: piece.start, length: piece.length, checksum: checksum(&stored) }))
 }
 
 fn checksum(bytes: &[u8]) -> [u8; 8] {
