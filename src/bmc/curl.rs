@@ -1,4 +1,4 @@
-//! Carries a Redfish request with `curl`, for BMCs whose TLS this program lacks, or whose HTTP hyper refuses.
+//! Sends a Redfish request with `curl`, for BMCs whose TLS this program lacks, or whose HTTP hyper refuses.
 //!
 //! curl compares the key after the handshake, before it sends anything.
 

@@ -1,4 +1,4 @@
-//! Carries Redfish requests to a pinned key only: over one open connection, or else with curl.
+//! Sends Redfish requests, only to a BMC with the pinned TLS key: over one open connection, or else with curl.
 //!
 //! BMCs have self-signed certificates, so names and authorities are not checked. The key of each connection is compared
 //! after its handshake, before anything is sent.

@@ -1,4 +1,4 @@
-//! Carries IPMI commands and serial consoles with `ipmitool`.
+//! Sends IPMI commands and opens serial consoles with `ipmitool`.
 //!
 //! In IPMI 2.0 the BMC proves first that it knows the password, so an impostor learns nothing about it.
 

@@ -20,9 +20,9 @@ pub fn hung(
     // If no other machine answers, this computer may be cut off, and its news are old.
     let is_connected = status.machines.len() == 1
         || status.machines.iter().any(|machine| machine.online && !is_own(machine));
-    let patience = u64::from(status.rollout.patience).max(MIN_TIMEOUT);
+    let timeout = u64::from(status.rollout.patience).max(MIN_TIMEOUT);
     // A node that answers rolls its machine back by itself.
     status.machines.iter().filter(move |machine| {
-        !is_paused && is_connected && is_on_trial(machine) && !machine.online && machine.seconds > patience
+        !is_paused && is_connected && is_on_trial(machine) && !machine.online && machine.seconds > timeout
     })
 }

@@ -1,4 +1,4 @@
-//! Switches a machine, and waits until its BMC confirms that. Has no I/O of its own.
+//! Changes a machine's power state, and waits until its BMC confirms that. Has no I/O of its own.
 
 use std::fmt;
 use std::time::Duration;
@@ -221,7 +221,8 @@ mod tests {
 
     fn run(action: Action, states: &[Result<State, Failure>], refused: (&'static str, Failure)) -> String {
         let mut script = Script { states: states.to_vec(), refused, calls: Vec::new() };
-        let result = apply(&mut script, action).map_or_else(|it| it.kind().into(), |it| it.after.to_string());
+        let result = apply(&mut script, action)
+            .map_or_else(|failure| failure.kind().into(), |outcome| outcome.after.to_string());
         format!("{} => {result}", script.calls.join(" "))
     }
 

@@ -77,7 +77,7 @@ pub(crate) struct Redfish<H> {
     /// The path of the machine, once it is known.
     path: Option<String>,
     /// What is left of [`MAX_WAIT`].
-    patience: Duration,
+    remaining_wait: Duration,
     /// Whether the BMC has accepted the password, and not refused it since.
     knows_password: bool,
     /// Whether this command has set a network boot.
@@ -87,7 +87,7 @@ pub(crate) struct Redfish<H> {
 impl<H: Https> Redfish<H> {
     pub(crate) fn new(mut https: H, id: Option<String>) -> Self {
         let path = https.recall().filter(|path| path_of(path) == Some(path.as_str()));
-        Self { https, id, path, patience: MAX_WAIT, knows_password: false, has_set_boot: false }
+        Self { https, id, path, remaining_wait: MAX_WAIT, knows_password: false, has_set_boot: false }
     }
 
     /// Sends a request. Follows redirections, and waits for a busy BMC.
@@ -98,10 +98,10 @@ impl<H: Https> Redfish<H> {
         loop {
             let response = self.https.send(Request { path: &path, ..request })?;
             self.knows_password |= (200..300).contains(&response.status);
-            let asked = response.retry_after.filter(|_| response.is_busy() && !self.patience.is_zero());
+            let asked = response.retry_after.filter(|_| response.is_busy() && !self.remaining_wait.is_zero());
             if let Some(asked) = asked {
-                let time = asked.max(RETRY_PAUSE).min(self.patience);
-                self.patience = self.patience.saturating_sub(time);
+                let time = asked.max(RETRY_PAUSE).min(self.remaining_wait);
+                self.remaining_wait = self.remaining_wait.saturating_sub(time);
                 self.https.pause(time);
                 continue;
             }
@@ -302,9 +302,9 @@ mod tests {
     }
 
     /// Gives one answer to every request, and counts them and the pauses.
-    struct Same(&'static str, u32, Duration);
+    struct FixedResponse(&'static str, u32, Duration);
 
-    impl Https for Same {
+    impl Https for FixedResponse {
         fn send(&mut self, _: Request<'_>) -> Result<Response, Failure> {
             self.1 += 1;
             Ok(Response::parse(self.0).unwrap())
@@ -343,7 +343,7 @@ mod tests {
                 "BMC: a, b",
             ),
         ] {
-            let mut bmc = Redfish::new(Same(answer, 0, Duration::ZERO), None);
+            let mut bmc = Redfish::new(FixedResponse(answer, 0, Duration::ZERO), None);
             let why = bmc.state().unwrap_err().to_string();
             assert!(why.contains(expected) && bmc.https.1 == requests, "{answer}: {why}, {}", bmc.https.1);
         }
@@ -416,7 +416,7 @@ mod tests {
             ("HTTP/1.1 429 Busy\nRetry-After: 0\n\n", 60),
             ("HTTP/1.1 503 Busy\nRetry-After: 18446744073709551615\n\n", 1),
         ] {
-            let mut bmc = Redfish::new(Same(answer, 0, Duration::ZERO), None);
+            let mut bmc = Redfish::new(FixedResponse(answer, 0, Duration::ZERO), None);
             assert!(bmc.state().is_err());
             assert_eq!(
                 (bmc.https.1, bmc.https.2),

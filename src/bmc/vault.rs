@@ -1,4 +1,4 @@
-//! What only the operator's computer knows about BMCs. Only the owner can read the directory.
+//! Stores the passwords and pinned keys of BMCs on the operator's computer. Only the owner can read the directory.
 //!
 //! | path | content |
 //! |---|---|

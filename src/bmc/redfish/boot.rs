@@ -49,7 +49,8 @@ impl<H: Https> Redfish<H> {
     pub(super) fn set_network_boot(&mut self, is_bios: bool) -> Result<(), Failure> {
         let (path, system) = self.system()?;
         let settings = self.settings(&system)?;
-        let (place, resource) = settings.as_ref().map_or((&path, &system), |(place, it)| (place, it));
+        let (place, resource) =
+            settings.as_ref().map_or((&path, &system), |(place, resource)| (place, resource));
         if self.has_set_boot && (is_set(resource, None) || is_set(&system, None)) {
             return Ok(());
         }

@@ -60,7 +60,9 @@ impl Response {
                 status,
                 etag: field("etag"),
                 location: field("location"),
-                retry_after: field("retry-after").and_then(|it| it.parse().ok()).map(Duration::from_secs),
+                retry_after: field("retry-after")
+                    .and_then(|seconds| seconds.parse().ok())
+                    .map(Duration::from_secs),
                 message: message_of(&body).map(str::to_owned),
                 body,
             });

@@ -1,4 +1,4 @@
-//! The TLS settings for BMCs: any certificate counts whose key signs the handshake.
+//! The TLS settings for BMCs: any certificate is accepted if its key signs the handshake.
 
 use std::sync::Arc;
 
