@@ -37,9 +37,9 @@ pub use self::cohorts::Cohort;
 /// A machine that is about to boot.
 #[derive(Debug, Clone, Copy, Default)]
 pub struct BootingMachine<'a> {
-    /// Its name in the configuration.
+    /// The machine's name in the configuration.
     pub name: Option<&'a str>,
-    /// Its MAC address.
+    /// The machine's MAC address.
     pub mac: Option<Mac>,
     /// Whether its firmware has just asked for an address.
     pub from_firmware: bool,
@@ -310,7 +310,8 @@ impl<'a> Chooser<'a> {
         }
         let release = release_meant(self.heads, decision, image, arch)?;
         let (name, version) = split(image);
-        let is_exact = version.is_some_and(|it| builds::find(self.heads, name, it, arch) == Some(release));
+        let is_exact =
+            version.is_some_and(|version| builds::find(self.heads, name, version, arch) == Some(release));
         // The label is only the name while the version's head is missing.
         let version = if is_exact { None } else { builds::version(self.heads, name, release) };
         let image = version.map_or_else(|| image.to_owned(), |version| format!("{name}@{version}"));

@@ -40,7 +40,7 @@ use model::{arch, builds};
 use rollout::{HEAD, Rollout};
 
 pub use self::flaws::Flaw;
-pub use self::needs::{Need, Why};
+pub use self::needs::{Need, NeedReason};
 pub use self::obstacle::{Obstacle, ObstacleKind};
 pub use self::report::{Finding, Service, report};
 pub use self::unknown::Withheld;

@@ -1,4 +1,4 @@
-//! The one way from a [`Plan`] to a fabric: its questions, its approval, its entry in the log, and its delivery.
+//! The only way to apply a [`Plan`] to a fabric: asks its questions, gets its approval, logs it, and publishes it.
 //!
 //! A node takes only what is [`Approved`], and only [`commit`] makes such a value.
 
@@ -59,7 +59,7 @@ pub fn commit(
     for question in &plan.questions {
         target.ask(question)?;
     }
-    match &plan.mandate {
+    match &plan.commit_action {
         CommitAction::Nothing => return Ok(None),
         CommitAction::Switching(machines) => {
             return approve_switching(target, view, author, machines).map(|()| None);
@@ -71,7 +71,7 @@ pub fn commit(
     let fabric = view.fabric;
     let mut publication = plan.publication().clone();
     publication.check_conflicts(fabric, &target.heads()?)?;
-    if plan.mandate != CommitAction::Unlogged {
+    if plan.commit_action != CommitAction::Unlogged {
         decisions::record(&mut publication, fabric, author, view.moment)?;
     }
     match target.deliver(fabric, Approved(publication)) {

@@ -163,7 +163,7 @@ fn settle_rollout(
     let exists = |arch| builds::find(&fabric.heads, &rollout.image, &rollout.to, arch).is_some();
     ensure!(!needs_version || model::arch::ALL.into_iter().any(exists), REMOVED);
     let lost: Vec<Rollout> =
-        fabric.heads.lost_of(&chosen.head.name).iter().filter_map(|it| read(&it.head)).collect();
+        fabric.heads.lost_of(&chosen.head.name).iter().filter_map(|lost| read(&lost.head)).collect();
     let situation = Situation { scope, rollouts: statuses, participants: &[], versions: &[], released: None };
     let head = rollouts::draft(signer, scope, &situation.settle(&rollout, &lost))?.head;
     signer.sign_draft(Draft { head, ..chosen })

@@ -1,4 +1,4 @@
-//! Who decided what and when, in words.
+//! Describes for people who has signed which change, and when.
 //!
 //! The table has only the latest head of each name. So each command also signs an entry of a log: a head
 //! `log/cSLOT/KEY` whose note has the command, its effect and the operator's message. The slots are reused.
@@ -17,7 +17,7 @@ use model::calendar::utc;
 use model::text::Printable;
 use serde::{Deserialize, Serialize};
 
-use self::words::Words;
+use self::words::HeadDescriber;
 use crate::author::Author;
 use crate::marks;
 use crate::publish::{Fabric, Moment, Publication};
@@ -49,7 +49,7 @@ pub struct Decision {
     pub signed_at: Option<String>,
     /// The command, such as `rollout back`; empty if the log does not have it.
     pub command: String,
-    /// Its effect.
+    /// The effect of the command.
     pub what: String,
     /// The operator's message; may be empty.
     pub message: String,
@@ -83,21 +83,22 @@ pub fn message(text: &str) -> String {
 /// Describes what `publication` decides.
 #[must_use]
 pub fn describe(publication: &Publication, fabric: &Fabric) -> String {
-    let is_decision =
-        |it: &DatedHead| it.basis.as_ref().is_some_and(|basis| basis.history.is_decided_by(&it.head));
+    let is_decision = |dated: &DatedHead| {
+        dated.basis.as_ref().is_some_and(|basis| basis.history.is_decided_by(&dated.head))
+    };
     let mut decided: Vec<DatedHead> = publication.read().filter(is_decision).collect();
     // A decision about waves repeats the active settings.
     if decided.iter().any(|dated| dated.head.name == crate::waves::head()) {
         let active = fabric.heads.object(Head::CONFIG);
         decided.retain(|dated| dated.head.name != Head::CONFIG || dated.head.object() != active);
     }
-    let words = Words {
+    let words = HeadDescriber {
         heads: &fabric.heads,
         store: &fabric.store,
         trust_root: fabric.trust_root,
         objects: &publication.objects,
     };
-    words.effect(&decided.iter().map(|it| (&it.head, it.note.as_str())).collect::<Vec<_>>())
+    words.effect(&decided.iter().map(|dated| (&dated.head, dated.note.as_str())).collect::<Vec<_>>())
 }
 
 /// Adds the entry of the log for `publication`, unless that decides nothing.
@@ -135,7 +136,7 @@ pub(crate) fn record(
 
 /// Describes the heads of a table.
 pub struct Reader<'a> {
-    words: Words<'a>,
+    words: HeadDescriber<'a>,
     entries: BTreeMap<ChangeId, &'a KnownHead>,
 }
 
@@ -144,7 +145,7 @@ impl<'a> Reader<'a> {
     #[must_use]
     pub fn new(heads: &'a Heads, store: &'a Store, trust_root: TrustRoot) -> Self {
         let entries = heads.below(ENTRY).map(|entry| (entry.basis.change, entry)).collect();
-        Self { words: Words { heads, store, trust_root, objects: &[] }, entries }
+        Self { words: HeadDescriber { heads, store, trust_root, objects: &[] }, entries }
     }
 
     /// Describes the command that has signed `first` and the other `signed` heads, as far as it concerns them.
@@ -170,8 +171,10 @@ impl<'a> Reader<'a> {
     pub(crate) fn of_settings(&self, id: ObjectId) -> Option<Decision> {
         let named = format!("({})", id.0.short());
         let mut decisions = self.entries.values().map(|entry| self.read(entry));
-        let is_it = |it: &Decision| it.what.starts_with("configuration ") && it.what.contains(&named);
-        decisions.find(is_it)
+        let names_settings = |decision: &Decision| {
+            decision.what.starts_with("configuration ") && decision.what.contains(&named)
+        };
+        decisions.find(names_settings)
     }
 
     /// Reads an entry of the log. Of another head it reads only who signed it, and when.

@@ -1,4 +1,4 @@
-//! The rules for giving machines a foreign image.
+//! The rules for giving machines a third-party image.
 
 use std::collections::BTreeMap;
 
@@ -28,7 +28,7 @@ pub fn check_machines<'a>(
     }
 }
 
-/// Whether the configuration gives a machine a foreign image.
+/// Whether the configuration gives a machine a third-party image.
 pub fn is_assigned(fabric: &Fabric, configuration: &Configuration, machine: Option<&str>) -> bool {
     configuration.image_of(machine).is_some_and(|image| foreign::is_image(&fabric.heads, image))
 }

@@ -50,10 +50,10 @@ pub type Bars<'a> = &'a dyn Fn(&str, u64) -> Box<dyn Fn(u64)>;
 const DIRECTORY: &str = "BOOTFABRIC_DIR";
 
 /// The default directory of root.
-const OF_ROOT: &str = "/var/lib/bootfabric";
+const ROOT_DEFAULT_DIR: &str = "/var/lib/bootfabric";
 
 /// The default directory of other users, below their home directory.
-const OF_USER: &str = ".local/share/bootfabric";
+const USER_DEFAULT_DIR: &str = ".local/share/bootfabric";
 
 /// Name of the directory with the passwords of BMCs.
 const BMC: &str = "bmc";
@@ -89,7 +89,7 @@ impl Home {
             return Ok(Self(path));
         }
         if nix::unistd::geteuid().is_root() {
-            return Ok(Self(service::directory()?.unwrap_or_else(|| OF_ROOT.into())));
+            return Ok(Self(service::directory()?.unwrap_or_else(|| ROOT_DEFAULT_DIR.into())));
         }
         // The XDG Base Directory Specification ignores an empty or relative path.
         if let Some(data) = std::env::var_os("XDG_DATA_HOME").filter(|data| Path::new(data).is_absolute()) {
@@ -97,7 +97,7 @@ impl Home {
         }
         let home = std::env::var_os("HOME");
         let home = home.context("no HOME in the environment: name the directory with --fabric DIR")?;
-        Ok(Self(Path::new(&home).join(OF_USER)))
+        Ok(Self(Path::new(&home).join(USER_DEFAULT_DIR)))
     }
 
     /// Returns its path.
@@ -171,7 +171,7 @@ impl Home {
             return Ok(());
         }
         self.refuse_store_without_keys()?;
-        if let Some(other) = self.across_sudo() {
+        if let Some(other) = self.sudo_hint() {
             bail!("there is no fabric in {}, but {other}", self.0.display());
         }
         bail!(
@@ -182,18 +182,20 @@ impl Home {
     }
 
     /// Describes the fabric that the same person has made with sudo, or without it, and how to use that one.
-    fn across_sudo(&self) -> Option<String> {
+    fn sudo_hint(&self) -> Option<String> {
         if !nix::unistd::geteuid().is_root() {
-            let is_meant = self.0.ends_with(OF_USER) && Self(OF_ROOT.into()).keys().path().is_dir();
-            return is_meant.then(|| format!("root has one in {OF_ROOT}: run this command with sudo"));
+            let root_has_one =
+                self.0.ends_with(USER_DEFAULT_DIR) && Self(ROOT_DEFAULT_DIR.into()).keys().path().is_dir();
+            return root_has_one
+                .then(|| format!("root has one in {ROOT_DEFAULT_DIR}: run this command with sudo"));
         }
-        let user = std::env::var("SUDO_USER").ok().filter(|_| self.0 == Path::new(OF_ROOT))?;
+        let user = std::env::var("SUDO_USER").ok().filter(|_| self.0 == Path::new(ROOT_DEFAULT_DIR))?;
         // Only new versions of sudo set this variable. A static program finds no users of LDAP by their names.
         let home = match std::env::var_os("SUDO_HOME") {
             Some(home) => PathBuf::from(home),
             None => nix::unistd::User::from_name(&user).ok()??.dir,
         };
-        let other = Self(home.join(OF_USER));
+        let other = Self(home.join(USER_DEFAULT_DIR));
         let path = shlex::try_quote(other.0.to_str()?).ok()?;
         other.has_keys().then(|| format!("{user} has one: add `--fabric {path}`"))
     }

@@ -118,8 +118,8 @@ impl Judge<'_> {
         }
     }
 
-    fn has_head(&self, is_meant: impl Fn(Decision<'_>) -> bool) -> bool {
-        self.publication.read().any(|dated| is_meant(Decision::of(&dated.head)))
+    fn has_head(&self, is_selected: impl Fn(Decision<'_>) -> bool) -> bool {
+        self.publication.read().any(|dated| is_selected(Decision::of(&dated.head)))
     }
 
     fn has_settings(&self) -> bool {

@@ -12,11 +12,11 @@ use crate::publish::Fabric;
 /// An operator key. Field names are an interface.
 #[derive(Debug, Clone, serde::Serialize)]
 pub struct Key {
-    /// Its name.
+    /// The key's name.
     pub name: String,
     /// The public key.
     pub key: OperatorId,
-    /// Its fingerprint.
+    /// The fingerprint of the public key.
     pub fingerprint: String,
     /// Whether it is revoked.
     pub revoked: bool,

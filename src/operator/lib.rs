@@ -11,7 +11,7 @@
 //! | [`commit`] | the one way from a plan to a fabric |
 //! | [`conflicts`] | changes that operators made without knowing of each other, and how one settles them |
 //! | [`decisions`] | who decided what and when, in words |
-//! | [`foreign`] | the rules for giving machines a foreign image |
+//! | [`foreign`] | the rules for giving machines a third-party image |
 //! | [`home`] | an operator's directory: keys, store, backups |
 //! | [`judge`] | whether a policy allows a plan; no I/O |
 //! | [`keys`] | the operator keys of a fabric |

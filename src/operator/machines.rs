@@ -17,7 +17,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::marks::{self, Kind};
 
-/// How far a machine had come when a node last heard of it.
+/// How far a machine had come when a node last saw it.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Stage {
     /// The configuration lists the machine, and no node has seen it.
@@ -32,7 +32,7 @@ pub enum Stage {
     Stalled,
     /// The machine's system has started.
     Running,
-    /// The machine has started a foreign image, or its local disk.
+    /// The machine has started a third-party image, or its local disk.
     Foreign,
     /// The machine is an operator's computer, which runs no image.
     Operator,
@@ -54,13 +54,13 @@ pub struct System {
 /// A machine.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Machine {
-    /// Its name; empty if unknown.
+    /// The machine's name; empty if unknown.
     pub name: String,
-    /// Its MAC address.
+    /// The machine's MAC address.
     pub mac: Option<Mac>,
-    /// Its latest address.
+    /// The machine's latest address.
     pub address: Option<Ipv4Addr>,
-    /// Its architecture, if that is known and the fabric has two.
+    /// The machine's architecture, if that is known and the fabric has two.
     pub arch: Option<Arch>,
     /// How far it has come.
     pub stage: Stage,
@@ -68,7 +68,7 @@ pub struct Machine {
     pub is_online: bool,
     /// What it runs or loads.
     pub system: Option<System>,
-    /// What an operator has said about it, unless a boot has ended that.
+    /// The mark that an operator has set on the machine, unless a boot has ended that.
     pub mark: Option<Kind>,
     /// What an order lets it boot once, as `NAME@VERSION`.
     pub order: Option<String>,
@@ -160,7 +160,8 @@ pub fn complete(
     heads: &Heads,
     unseen: Stage,
 ) -> Vec<Machine> {
-    let (mut machines, listed): (Vec<_>, Vec<_>) = seen.into_iter().partition(|it| it.stage != Stage::Unseen);
+    let (mut machines, listed): (Vec<_>, Vec<_>) =
+        seen.into_iter().partition(|machine| machine.stage != Stage::Unseen);
     let by_hardware = configuration.by_hardware().map(|(key, name)| (name, key.mac().map(Mac)));
     let configured = by_hardware.chain(configuration.names().map(|name| (name, None))).map(|(name, mac)| {
         Machine { name: name.to_owned(), mac, mark: marks::kind(heads, name), ..Machine::default() }

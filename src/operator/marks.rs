@@ -181,8 +181,8 @@ pub fn skip_in_rollouts(
         let mut rollout = status.rollout.clone();
         let mut skipped = Vec::new();
         for (place, machine) in (0..).zip(&status.machines) {
-            let is_meant = machines.iter().any(|name| name.eq_ignore_ascii_case(&machine.name));
-            if is_meant && is_excused(status, machine, kind) {
+            let is_selected = machines.iter().any(|name| name.eq_ignore_ascii_case(&machine.name));
+            if is_selected && is_excused(status, machine, kind) {
                 rollout = rollout.changed(skip(place))?;
                 skipped.push(machine.name.clone());
             }

@@ -54,11 +54,11 @@ pub struct MemberPresence {
 /// A machine whose node is online.
 #[derive(Debug, Clone, Serialize, Deserialize)]
 pub struct RunningMachine {
-    /// Its node.
+    /// The id of the machine's node.
     pub node: NodeId,
-    /// The name that it reports.
+    /// The name that the machine reports.
     pub name: String,
-    /// Its MAC address.
+    /// The machine's MAC address.
     pub mac: Mac,
     /// Whether a member has vouched for it.
     pub is_vouched: bool,
@@ -80,7 +80,7 @@ impl RunningMachine {
 /// A member. Field names are an interface.
 #[derive(Debug, Clone, Default, Serialize)]
 pub struct MemberStatus {
-    /// Its name.
+    /// The member's name.
     pub name: String,
     /// The machine with that name; none if it was revoked.
     pub node: Option<NodeId>,
@@ -101,13 +101,13 @@ pub struct MemberStatus {
 /// A machine that waits to be admitted.
 #[derive(Debug, Clone, Serialize, Deserialize)]
 pub struct WaitingStatus {
-    /// Its id: the hash of its key.
+    /// The id of the machine's node: the hash of its key.
     pub node: NodeId,
     /// The name that it reports.
     pub name: String,
-    /// The MAC address that it reports; may be empty.
+    /// The MAC address that the machine reports; may be empty.
     pub mac: String,
-    /// Its address.
+    /// The machine's IP address.
     pub address: std::net::IpAddr,
     /// Why members do not vouch for it.
     #[serde(default)]
@@ -231,18 +231,19 @@ pub fn choose(machine: &str, name: Option<&str>, members: &Members) -> anyhow::R
     let has_name = |waiting: &&WaitingStatus| {
         waiting.name == machine || members.reported.get(&waiting.node).is_some_and(|name| name == machine)
     };
-    let mut meant: Vec<_> = members.waiting.iter().filter(has_name).collect();
-    if meant.is_empty() && machine.len() >= MIN_ID_DIGITS {
-        meant.extend(members.waiting.iter().filter(|waiting| waiting.node.to_string().starts_with(machine)));
+    let mut selected: Vec<_> = members.waiting.iter().filter(has_name).collect();
+    if selected.is_empty() && machine.len() >= MIN_ID_DIGITS {
+        selected
+            .extend(members.waiting.iter().filter(|waiting| waiting.node.to_string().starts_with(machine)));
     }
     // An operator admits a machine that has a voucher, to give it encrypted files.
     let is_vouched = |member: &&MemberStatus| member.vouched_mac.is_some() && member.name == machine;
-    if meant.is_empty()
+    if selected.is_empty()
         && let Some(MemberStatus { node: Some(node), .. }) = members.members.iter().find(is_vouched)
     {
         return Ok((name.unwrap_or(machine).to_owned(), *node));
     }
-    let (node, calls_itself) = match (meant.as_slice(), machine.parse()) {
+    let (node, calls_itself) = match (selected.as_slice(), machine.parse()) {
         ([one], _) => (one.node, Some(one.name.as_str())),
         ([], Ok(node)) => (node, None),
         ([], Err(_)) => bail!(
@@ -304,7 +305,8 @@ pub fn refuse_running_by_list(name: &str, members: &Members) -> anyhow::Result<(
 pub fn displaced(chosen: &[(String, NodeId)], all: bool, members: &Members) -> Vec<NodeId> {
     let lasts = |member: &MemberStatus| member.source.is_some_and(|source| source != KeySource::Memory);
     let is_taken = |member: &MemberStatus| chosen.iter().any(|(name, _)| *name == member.name);
-    let taken = members.members.iter().filter(|it| is_taken(it) && (it.live || (!all && lasts(it))));
+    let taken =
+        members.members.iter().filter(|member| is_taken(member) && (member.live || (!all && lasts(member))));
     taken.filter_map(|member| member.node).collect()
 }
 
@@ -312,11 +314,11 @@ pub fn displaced(chosen: &[(String, NodeId)], all: bool, members: &Members) -> V
 /// The withdrawal of its own name keeps the next configuration from admitting it again.
 pub fn to_revoke(wanted: &str, members: &Members) -> BTreeSet<String> {
     let valid = || members.members.iter().filter(|member| member.node.is_some());
-    let is_meant = |member: &&MemberStatus| {
+    let is_selected = |member: &&MemberStatus| {
         [&member.name, machine_name(&member.name)].contains(&wanted)
             || member.node.is_some_and(|node| node.to_string() == wanted)
     };
-    let keys: HashSet<_> = valid().filter(is_meant).map(|member| member.node).collect();
+    let keys: HashSet<_> = valid().filter(is_selected).map(|member| member.node).collect();
     let machines: BTreeSet<&str> = valid()
         .filter(|member| keys.contains(&member.node))
         .map(|member| machine_name(&member.name))

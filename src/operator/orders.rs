@@ -1,4 +1,4 @@
-//! The rules for orders to boot once: what may be ordered for which machines, and what that means for rollouts.
+//! The rules for one-time boots ("orders"): which image may be ordered for which machines, and the effect on rollouts.
 //!
 //! [`model::foreign::once`] describes how an order is stored, and when it ends.
 
@@ -25,7 +25,7 @@ use crate::rollouts::{self, Choices};
 /// Returns the release that an order for `image` boots; `None` for the local disk.
 ///
 /// # Errors
-/// If the image does not exist, or is not foreign.
+/// If the image does not exist, or is not third-party.
 pub fn release_of(heads: &Heads, image: &str) -> anyhow::Result<Option<ObjectId>> {
     if foreign::is_local_disk(heads, image) {
         return Ok(None);
@@ -106,9 +106,9 @@ pub fn leave_rollouts(
 pub struct Rejoined {
     /// The group of the rollout.
     pub scope: Scope,
-    /// Those that take part again.
+    /// The machines that take part again.
     pub returned: Vec<String>,
-    /// Those that stay out, because they are offline or marked. The others would have to wait for them.
+    /// The machines that stay out, because they are offline or marked. The others would have to wait for them.
     pub absent: Vec<String>,
 }
 
@@ -119,18 +119,18 @@ pub fn rejoin_rollouts(
     seen: &[Machine],
     machines: &[&str],
 ) -> anyhow::Result<Vec<Rejoined>> {
-    let is_meant = |machine: &&Machine| {
+    let is_selected = |machine: &&Machine| {
         let unlisted_name = once::machine(None, machine.mac);
         machines.contains(&machine.name.as_str()) || machines.contains(&unlisted_name.as_str())
     };
-    let meant: Vec<(&Machine, Mac)> =
-        seen.iter().filter(is_meant).filter_map(|machine| Some((machine, machine.mac?))).collect();
+    let selected: Vec<(&Machine, Mac)> =
+        seen.iter().filter(is_selected).filter_map(|machine| Some((machine, machine.mac?))).collect();
     let chooser = choices.chooser();
     let mut all = Vec::new();
     for (scope, old) in &choices.rollouts {
         let mut rollout = old.clone();
         let mut rejoined = Rejoined { scope: scope.clone(), returned: Vec::new(), absent: Vec::new() };
-        for (machine, mac) in meant.iter().filter(|(_, mac)| old.can_rejoin(mac.0)) {
+        for (machine, mac) in selected.iter().filter(|(_, mac)| old.can_rejoin(mac.0)) {
             if !chooser.follows(&machine.name, &old.image, scope) {
                 continue;
             }

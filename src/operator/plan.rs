@@ -257,11 +257,11 @@ fn require_contact(view: &View<'_>, remedy: &str) -> Result<(), Refused> {
 pub(crate) enum CommitAction {
     /// Nothing: the request is fulfilled already, or is a dry run.
     Nothing,
-    /// Gets it approved, logs it and publishes it.
+    /// Gets the plan approved, logs it and publishes it.
     Decision,
-    /// The same without an entry in the log: the root key has signed it, and this computer's own key may be revoked.
+    /// Like `Decision`, but without a log entry: the root key has signed, and this computer's own key may be revoked.
     Unlogged,
-    /// Logs and publishes it without an approval: it follows from a rule that operators have signed.
+    /// Logs and publishes the plan without an approval: it follows from a rule that operators have signed.
     Rule,
     /// Gets the switching of these machines approved.
     Switching(Vec<String>),
@@ -271,7 +271,7 @@ pub(crate) enum CommitAction {
 #[derive(Debug)]
 pub struct Plan {
     publication: Publication,
-    pub(crate) mandate: CommitAction,
+    pub(crate) commit_action: CommitAction,
     pub(crate) effects: Vec<Effect>,
     cautions: Vec<Caution>,
     pub(crate) questions: Vec<Question>,
@@ -307,7 +307,7 @@ impl Plan {
 
     /// Returns the plan for a `publication`, which leads to `after`.
     fn of(view: &View<'_>, publication: Publication, after: Option<Choices<'static>>) -> Self {
-        let mut plan = Self { publication, mandate: CommitAction::Decision, after, ..Self::nothing() };
+        let mut plan = Self { publication, commit_action: CommitAction::Decision, after, ..Self::nothing() };
         if let Some(after) = &plan.after {
             plan.effects = effects::compare(view, after);
             plan.cautions = caution::compare(view, after, &plan.publication);
@@ -319,7 +319,7 @@ impl Plan {
     fn nothing() -> Self {
         Self {
             publication: Publication::default(),
-            mandate: CommitAction::Nothing,
+            commit_action: CommitAction::Nothing,
             effects: Vec::new(),
             cautions: Vec::new(),
             questions: Vec::new(),
@@ -348,13 +348,13 @@ impl Plan {
         Ok(self)
     }
 
-    fn under(self, mandate: CommitAction) -> Self {
-        Self { mandate, ..self }
+    fn with_commit_action(self, commit_action: CommitAction) -> Self {
+        Self { commit_action, ..self }
     }
 
     /// Makes it the plan that signs nothing, if it has no heads.
     fn unless_empty(self) -> Self {
-        if self.publication.heads.is_empty() { self.under(CommitAction::Nothing) } else { self }
+        if self.publication.heads.is_empty() { self.with_commit_action(CommitAction::Nothing) } else { self }
     }
 
     fn asking(mut self, questions: impl IntoIterator<Item = Question>) -> Self {

@@ -106,7 +106,7 @@ impl Policy {
     #[must_use]
     pub fn covers(&self, configuration: &Configuration, machine: Option<&str>) -> bool {
         self.groups.contains(ALL)
-            || configuration.groups_of(machine).iter().any(|it| self.groups.contains(it))
+            || configuration.groups_of(machine).iter().any(|group| self.groups.contains(group))
     }
 
     /// Whether the proposer may use the secret `name`.

@@ -1,4 +1,4 @@
-//! The file in which somebody without a key asks for a change. It is foreign input: nothing in it is signed.
+//! The file in which somebody without a key asks for a change. It is untrusted input: nothing in it is signed.
 //!
 //! | part | content |
 //! |---|---|
@@ -49,9 +49,9 @@ pub struct Proposal {
     pub message: String,
     /// The command, such as `rollout start`.
     pub command: String,
-    /// Its options by their long names. A flag has no value.
+    /// The command's options by their long names. A flag has no value.
     pub options: Vec<(String, Option<String>)>,
-    /// Its other arguments.
+    /// The command's other arguments.
     pub arguments: Vec<String>,
     /// What follows in the file.
     pub attachment: Option<Attachment>,
@@ -63,9 +63,9 @@ pub struct Proposal {
 pub enum Attachment {
     /// The encoded files of a configuration, without its secrets.
     Configuration {
-        /// Their length in bytes.
+        /// The length of the encoded files in bytes.
         size: u64,
-        /// Their hash.
+        /// The hash of the encoded files.
         hash: Hash,
     },
     /// The blobs of a built image, in the order of [`Release::blobs`].

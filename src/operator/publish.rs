@@ -164,7 +164,7 @@ impl Fabric {
         release.map(Some).with_context(|| format!("the release {id} in the store cannot be used"))
     }
 
-    /// Prepares the checks for assigning `image` to machines; `None` if it is not foreign.
+    /// Prepares the checks for assigning `image` to machines; `None` if it is not third-party.
     pub fn foreign_image<'a>(&self, image: &str, configuration: &'a Configuration) -> Option<Assignment<'a>> {
         foreign::is_image(&self.heads, image).then(|| {
             let release = find_release(&self.heads, image, None).and_then(|id| self.release(id));
@@ -215,7 +215,7 @@ impl Publication {
     #[must_use]
     pub fn change(&self, heads: &Heads) -> Option<ChangeId> {
         self.read().find_map(|DatedHead { head, basis, .. }| {
-            let change = basis.filter(|it| it.history.is_decided_by(&head))?.change;
+            let change = basis.filter(|basis| basis.history.is_decided_by(&head))?.change;
             heads.get(&head.name).is_none_or(|known| known.basis.change != change).then_some(change)
         })
     }
@@ -243,7 +243,7 @@ impl Publication {
             let Ok(DatedHead { head, basis, .. }) = DatedHead::read(signed) else { continue };
             let Some(known) = heads.get(&head.name).filter(|known| known.bytes != signed) else { continue };
             if known.head.generation >= head.generation
-                || basis.is_some_and(|it| it.history.lacks(&known.basis.history))
+                || basis.is_some_and(|basis| basis.history.lacks(&known.basis.history))
             {
                 return Err(Refusal::Outdated { name: head.name, operator: known.operator_name.clone() });
             }

@@ -1,4 +1,4 @@
-//! All that an operator can sign, as values.
+//! The requests: one value for each change that an operator can sign.
 //!
 //! The command line and a [proposal](crate::proposal) both parse into a [`Request`], and [`plan`](crate::plan::plan)
 //! decides what becomes of it. A request has no option of the computer that signs it: no fabric, store or node.
@@ -126,7 +126,7 @@ pub enum Request {
     RevokeSigned { label: String, updates: Vec<(SignedImage, Vec<u8>)> },
 }
 
-/// How much a request needs of the node on this computer.
+/// How much a request depends on the node on this computer.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum NodeRequirement {
     /// Machines take turns, so one that has just connected gets time to say what it runs.
@@ -138,7 +138,7 @@ pub enum NodeRequirement {
 }
 
 impl Request {
-    /// Returns how much it needs of the node.
+    /// Returns how much the request depends on the node on this computer.
     #[must_use]
     pub fn demand(&self) -> NodeRequirement {
         match self {
@@ -209,9 +209,9 @@ impl Request {
 pub enum Source {
     /// An operator's file or directory.
     Disk {
-        /// Its path.
+        /// The path of the file or directory.
         path: PathBuf,
-        /// Its files, with their secrets.
+        /// The files, with their secrets.
         folder: Folder,
         /// The settings whose configuration these files were last.
         copied: Option<ObjectId>,
@@ -279,7 +279,7 @@ pub struct UndoConfig {
 pub struct AddVersion {
     /// The release.
     pub release: fabric::trust::Release,
-    /// Its image for Secure Boot, and the hash of the certificate that has signed that.
+    /// The release's image for Secure Boot, and the hash of the certificate that has signed that.
     pub signed: Option<(SignedImage, Option<Hash>)>,
     /// The directory of the store that has its new blobs; `None` if the fabric's store has all.
     pub blobs: Option<PathBuf>,

@@ -118,7 +118,8 @@ impl Fabric {
             let nothing = Knowledge { rollouts: &[], reports: &Reports::new(), online: &BTreeSet::new() };
             let mut status =
                 RolloutStatus::new(scope, &Progress::new(&rollout, false, nothing), |_| Details::default());
-            if let Some(seen) = seen.iter().find(|it| it.scope == status.scope && it.rollout.id == rollout.id)
+            if let Some(seen) =
+                seen.iter().find(|seen| seen.scope == status.scope && seen.rollout.id == rollout.id)
             {
                 add_progress(&mut status, seen);
             }
@@ -173,8 +174,8 @@ pub fn start(
 /// continue with those machines after the rollout.
 fn take_over_machines(signer: &mut Signer<'_>, rollout: &Rollout) -> anyhow::Result<()> {
     let taken: HashSet<&rollout::Mac> = rollout.machines.iter().collect();
-    let is_open = |it: &Rollout| it.keeps_version() && it.action != Action::Finished;
-    for (scope, known) in signer.fabric.rollouts().into_iter().filter(|(_, it)| is_open(it)) {
+    let is_open = |rollout: &Rollout| rollout.keeps_version() && rollout.action != Action::Finished;
+    for (scope, known) in signer.fabric.rollouts().into_iter().filter(|(_, known)| is_open(known)) {
         let mut next = known.clone();
         next.skipped.extend(
             (0..).zip(&known.machines).filter(|(_, mac)| taken.contains(mac)).map(|(number, _)| number),

@@ -1,4 +1,4 @@
-//! Decides which secrets of a signed configuration are opened, and for whom.
+//! Decides which secrets of a signed configuration are revealed, and for whom.
 //!
 //! A proposer reads the output of its command. So under a policy, each secret that the policy does not name is replaced
 //! by the same stand-in before any rule, check or message gets the files. The real one is `Withheld` until it is signed again.

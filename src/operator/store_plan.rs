@@ -31,7 +31,7 @@ pub enum StoreDecision {
 pub enum FetchReason {
     /// The node is one of the root's keepers.
     Keeper,
-    /// The root has the files of a foreign image, which an operator cannot build again.
+    /// The root has the files of a third-party image, which an operator cannot build again.
     Foreign,
 }
 
@@ -148,10 +148,11 @@ fn judge_release(facts: &StoreFacts, release: &ReleaseFacts) -> StoreDecision {
 /// Returns by how many generations the newest used version of the same image is ahead of `release`.
 fn generations_behind(facts: &StoreFacts, release: &ReleaseFacts) -> u64 {
     let Some(build) = &release.build else { return 0 };
-    let is_used = |it: &&ReleaseFacts| it.is_used || facts.own.is_some_and(|own| own.release == it.id);
-    let used = facts.releases.iter().filter(is_used).filter_map(|it| it.build.as_ref());
-    let same_image = used.filter(|it| it.image == build.image && it.arch == build.arch);
-    same_image.map(|it| it.generation.saturating_sub(build.generation)).max().unwrap_or(0)
+    let is_used =
+        |release: &&ReleaseFacts| release.is_used || facts.own.is_some_and(|own| own.release == release.id);
+    let used = facts.releases.iter().filter(is_used).filter_map(|release| release.build.as_ref());
+    let same_image = used.filter(|other| other.image == build.image && other.arch == build.arch);
+    same_image.map(|other| other.generation.saturating_sub(build.generation)).max().unwrap_or(0)
 }
 
 /// Lets a disk that is short of room collect its garbage, and after that delete the oldest spare release.

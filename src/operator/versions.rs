@@ -17,7 +17,7 @@ use rollout::operator::release_for_all;
 use serde::Serialize;
 
 use crate::choice::{Cohort, Reason};
-use crate::cold_start::{ColdStart, Need, Why};
+use crate::cold_start::{ColdStart, Need, NeedReason};
 use crate::publish::{Draft, Fabric, Refusal, Signer};
 use crate::rollouts::Choices;
 
@@ -33,7 +33,7 @@ pub struct Version {
     pub name: String,
     /// The version.
     pub version: String,
-    /// Its architecture.
+    /// The version's architecture.
     pub arch: String,
     /// Whether it is the released version of its image.
     pub released: bool,
@@ -73,7 +73,7 @@ impl Version {
         format!("version/{}/{}/{}", self.name, self.version, self.arch)
     }
 
-    /// Whether it is a foreign image, as far as this store has its release.
+    /// Whether it is a third-party image, as far as this store has its release.
     #[must_use]
     pub fn is_foreign(&self) -> bool {
         self.release.as_ref().is_some_and(foreign::is_release)
@@ -127,8 +127,10 @@ pub(crate) fn list_with(fabric: &Fabric, choices: Option<&Choices<'_>>) -> anyho
 ///
 /// If the head of a missing release lacks it, the version follows those of its image that were signed before it.
 fn generations(fabric: &Fabric, versions: &[Version]) -> BTreeMap<ObjectId, u64> {
-    let mut generations: BTreeMap<ObjectId, u64> =
-        versions.iter().filter_map(|it| Some((it.id, it.release.as_ref()?.generation))).collect();
+    let mut generations: BTreeMap<ObjectId, u64> = versions
+        .iter()
+        .filter_map(|version| Some((version.id, version.release.as_ref()?.generation)))
+        .collect();
     let mut heads: Vec<_> = builds::below(&fabric.heads, "version/").collect();
     heads.sort_by_key(|(known, ..)| known.signed_at);
     let mut newest = BTreeMap::<&str, u64>::new();
@@ -147,7 +149,7 @@ fn generations(fabric: &Fabric, versions: &[Version]) -> BTreeMap<ObjectId, u64>
 fn booted(choices: &Choices<'_>) -> BTreeMap<ObjectId, BootedBy> {
     let mut booted: BTreeMap<ObjectId, BootedBy> = BTreeMap::new();
     for need in ColdStart::of(choices).booted() {
-        if let Why::Booted(cohort, _) = need.why {
+        if let NeedReason::Booted(cohort, _) = need.why {
             let booted_by = booted.entry(need.release).or_default();
             booted_by.named += cohort.machines.len();
             booted_by.others |= cohort.unlisted;
@@ -173,7 +175,7 @@ fn select(all: Vec<Version>, selector: &str) -> anyhow::Result<(Vec<Version>, Ve
     let (label, arch) =
         selector.split_once('/').map_or((selector, None), |(label, arch)| (label, Some(arch)));
     let arch = arch.map(|name| arch::parse(name).map_or_else(|_| name.to_owned(), |arch| arch.to_string()));
-    let is_meant = |version: &Version| {
+    let is_selected = |version: &Version| {
         let numbered =
             version.release.as_ref().map(|release| format!("{}#{}", version.name, release.generation));
         let exact = builds::exact(&version.label(), version.id);
@@ -183,9 +185,9 @@ fn select(all: Vec<Version>, selector: &str) -> anyhow::Result<(Vec<Version>, Ve
             || numbered.is_some_and(|name| name == label))
             && arch.as_ref().is_none_or(|arch| version.arch == *arch)
     };
-    let (meant, others): (Vec<_>, Vec<_>) = all.into_iter().partition(is_meant);
-    if meant.is_empty() {
-        let label = |it: &Version| if arch.is_some() { it.full_label() } else { it.label() };
+    let (selected, others): (Vec<_>, Vec<_>) = all.into_iter().partition(is_selected);
+    if selected.is_empty() {
+        let label = |version: &Version| if arch.is_some() { version.full_label() } else { version.label() };
         let known: BTreeSet<String> = others.iter().map(label).collect();
         let known = known.into_iter().collect::<Vec<_>>().join(", ");
         bail!(
@@ -193,7 +195,7 @@ fn select(all: Vec<Version>, selector: &str) -> anyhow::Result<(Vec<Version>, Ve
             if known.is_empty() { "there are none" } else { &known }
         );
     }
-    Ok((meant, others))
+    Ok((selected, others))
 }
 
 /// Returns the selected version and its release. `NAME` alone selects the newest version.
@@ -202,9 +204,9 @@ fn select(all: Vec<Version>, selector: &str) -> anyhow::Result<(Vec<Version>, Ve
 /// # Errors
 /// If there is none, or this store does not have its release.
 pub fn find(fabric: &Fabric, selector: &str) -> anyhow::Result<(Version, Release)> {
-    let (mut meant, _) = select(list(fabric)?, selector)?;
-    let own = meant.iter().position(|version| version.arch == std::env::consts::ARCH);
-    let version = meant.swap_remove(own.unwrap_or(0));
+    let (mut selected, _) = select(list(fabric)?, selector)?;
+    let own = selected.iter().position(|version| version.arch == std::env::consts::ARCH);
+    let version = selected.swap_remove(own.unwrap_or(0));
     let release = version.release.clone();
     let release = release.with_context(|| format!("this store does not have {}", version.label()))?;
     Ok((version, release))
@@ -213,7 +215,7 @@ pub fn find(fabric: &Fabric, selector: &str) -> anyhow::Result<(Version, Release
 /// As [`find`], for commands that need the root or the kernel of an image that was built here.
 ///
 /// # Errors
-/// The same, and if the image is foreign.
+/// If [`find`] fails, or the image is a third-party image.
 pub fn find_built(fabric: &Fabric, selector: &str) -> anyhow::Result<(Version, Release)> {
     let (version, release) = find(fabric, selector)?;
     ensure!(
@@ -245,7 +247,7 @@ pub fn check_new(fabric: &Fabric, name: &str, version: &str, arch: Arch) -> anyh
     Ok(())
 }
 
-/// Refuses a foreign version of an image that was built, and the reverse.
+/// Refuses a third-party version of an image that was built, and the reverse.
 ///
 /// # Errors
 /// If the image `name` has versions of the other kind.
@@ -361,22 +363,22 @@ pub(crate) fn release_among(
     all: Vec<Version>,
     selector: &str,
 ) -> anyhow::Result<Vec<Version>> {
-    let (mut meant, _) = select(all, selector)?;
-    let newest = meant.first().map(|version| version.version.clone());
-    meant.retain(|version| Some(&version.version) == newest.as_ref());
-    for version in meant.iter().filter(|version| !version.released) {
+    let (mut selected, _) = select(all, selector)?;
+    let newest = selected.first().map(|version| version.version.clone());
+    selected.retain(|version| Some(&version.version) == newest.as_ref());
+    for version in selected.iter().filter(|version| !version.released) {
         // Two builds can have the same version. A selector with the exact name has chosen one of them.
         if !selector.starts_with(&builds::exact(&version.label(), version.id)) {
             signer.use_version(&version.head())?;
         }
         signer.head(format!("image/{}/{}", version.name, version.arch), Some(version.id.0))?;
     }
-    let is_foreign = meant.iter().any(|version| foreign::is_image(&signer.fabric.heads, &version.name));
+    let is_foreign = selected.iter().any(|version| foreign::is_image(&signer.fabric.heads, &version.name));
     if !is_foreign && signer.fabric.settings()?.image.is_none() {
-        let image = meant.first().map(|version| version.name.clone());
+        let image = selected.first().map(|version| version.name.clone());
         signer.change_settings(|settings| settings.image = image)?;
     }
-    Ok(meant)
+    Ok(selected)
 }
 
 /// Signs the removal of the versions that `selector` names, and returns them.
@@ -439,7 +441,7 @@ pub(crate) fn sign_removal(
 
 /// Refuses to remove one of the `versions` if machines boot it.
 fn check_unused(need: &Need, versions: &[Version]) -> anyhow::Result<()> {
-    let Why::Booted(cohort, reason) = &need.why else { return Ok(()) };
+    let NeedReason::Booted(cohort, reason) = &need.why else { return Ok(()) };
     if versions.iter().all(|version| version.id != need.release) {
         return Ok(());
     }

@@ -38,11 +38,11 @@ pub enum ClusterView {
 /// What a node has observed.
 #[derive(Debug, Clone)]
 pub struct Observed {
-    /// How far that can be trusted.
+    /// How complete the observations are.
     pub sight: ClusterView,
     /// The node itself, if one runs on this computer.
     pub node: Option<LocalNode>,
-    /// The machines that it knows.
+    /// The machines that the node knows.
     pub machines: Vec<Machine>,
     /// The signed rollouts with their progress.
     pub rollouts: Vec<RolloutStatus>,

@@ -13,9 +13,9 @@ use super::{Boot, Chooser};
 pub struct Cohort {
     /// The name of their image.
     pub image: String,
-    /// What they [may boot](Chooser::possible_boots).
+    /// What the machines [may boot](Chooser::possible_boots).
     pub boots: Vec<Boot>,
-    /// Those that the configuration lists.
+    /// The names of the machines that the configuration lists.
     pub machines: Vec<String>,
     /// Whether the machines that it does not list are among them.
     pub unlisted: bool,

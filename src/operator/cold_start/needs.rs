@@ -22,7 +22,7 @@ pub struct Need {
     /// The release's `NAME@VERSION`.
     pub label: String,
     /// The reason.
-    pub why: Why,
+    pub why: NeedReason,
 }
 
 impl Need {
@@ -30,7 +30,7 @@ impl Need {
     #[must_use]
     pub fn is_same_choice(&self, other: &Self) -> bool {
         let is_same_reason = match (&self.why, &other.why) {
-            (Why::Booted(own, _), Why::Booted(others, _)) => own.boots == others.boots,
+            (NeedReason::Booted(own, _), NeedReason::Booted(others, _)) => own.boots == others.boots,
             (own, others) => own == others,
         };
         self.release == other.release && is_same_reason
@@ -39,14 +39,14 @@ impl Need {
 
 /// Why a version is needed.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub enum Why {
+pub enum NeedReason {
     /// These machines boot the version. Unlisted machines count even if nodes ignore them: one may still have a lease.
     Booted(Cohort, Reason),
     /// An operator has ordered the version for one boot.
     Ordered,
     /// A rollout that is not finished may give the version to a machine.
     RollingOut,
-    /// The version is the released version of a foreign image, which an operator can order at any time.
+    /// The version is the released version of a third-party image, which an operator can order at any time.
     Orderable,
     /// A machine that is given the image boots this version.
     Released,
@@ -58,7 +58,7 @@ pub enum Why {
     Abandoned,
 }
 
-impl Why {
+impl NeedReason {
     /// Whether nodes must be able to boot the version. The others only have to exist on an operator's computer.
     #[must_use]
     pub fn is_use(&self) -> bool {
@@ -85,7 +85,7 @@ impl ColdStart<'_> {
                 .into_iter()
                 .filter_map(|arch| release_meant(self.heads, &head, &order.image, arch).ok())
             {
-                needs.push(Need { release, label: order.image.clone(), why: Why::Ordered });
+                needs.push(Need { release, label: order.image.clone(), why: NeedReason::Ordered });
             }
         }
         needs.extend(self.of_rollouts());
@@ -104,7 +104,7 @@ impl ColdStart<'_> {
         needs
     }
 
-    /// Returns the releases that machines boot, each with a [`Why::Booted`].
+    /// Returns the releases that machines boot, each with a [`NeedReason::Booted`].
     #[must_use]
     pub fn booted(&self) -> Vec<Need> {
         let mut needs = Vec::new();
@@ -114,7 +114,7 @@ impl ColdStart<'_> {
             for cohort in cohorts {
                 for boot in &cohort.boots {
                     let Some(release) = boot.release else { continue };
-                    let why = Why::Booted(cohort.clone(), boot.reason.clone());
+                    let why = NeedReason::Booted(cohort.clone(), boot.reason.clone());
                     needs.push(Need { release, label: boot.image.clone(), why });
                 }
             }
@@ -141,7 +141,7 @@ impl ColdStart<'_> {
         for label in self.configuration.group_images().filter(|image| split(image).1.is_some()) {
             for arch in arch::ALL {
                 if let Ok(release) = release_meant(self.heads, Head::CONFIG, label, arch) {
-                    needs.push(Need { release, label: label.to_owned(), why: Why::Pinned });
+                    needs.push(Need { release, label: label.to_owned(), why: NeedReason::Pinned });
                 }
             }
         }
@@ -154,17 +154,17 @@ impl ColdStart<'_> {
         for (group, rollout) in &self.rollouts {
             let mut labels = Vec::new();
             if rollout.action != Action::Finished {
-                labels.extend(rollout.versions().map(|label| (label, Why::RollingOut)));
+                labels.extend(rollout.versions().map(|label| (label, NeedReason::RollingOut)));
             }
             // The rollout of all machines also decides for those that get its image later.
             if rollout.moved_image().is_some() && *group == ALL {
-                labels.extend(rollout.versions().map(|label| (label, Why::Released)));
+                labels.extend(rollout.versions().map(|label| (label, NeedReason::Released)));
             }
             if deciding.contains(group) || *group == ALL {
                 let from = format!("{}@{}", rollout.image, rollout.from);
                 match rollout.kind {
-                    Kind::Upgrade => labels.push((from, Why::WayBack((*group).to_owned()))),
-                    Kind::Back => labels.push((from, Why::Abandoned)),
+                    Kind::Upgrade => labels.push((from, NeedReason::WayBack((*group).to_owned()))),
+                    Kind::Back => labels.push((from, NeedReason::Abandoned)),
                     Kind::Reboot { .. } | Kind::Config { .. } | Kind::Withdrawn { .. } => {}
                 }
             }
@@ -190,7 +190,11 @@ impl ColdStart<'_> {
                 continue;
             }
             let version = builds::version(self.heads, image, release).unwrap_or_default();
-            let why = if foreign::is_image(self.heads, image) { Why::Orderable } else { Why::Released };
+            let why = if foreign::is_image(self.heads, image) {
+                NeedReason::Orderable
+            } else {
+                NeedReason::Released
+            };
             needs.push(Need { release, label: format!("{image}@{version}"), why });
         }
         needs
@@ -199,8 +203,10 @@ impl ColdStart<'_> {
     /// Returns the release that the rollout of all machines has put in the place of the released version of `image`.
     #[must_use]
     pub fn successor(&self, image: &str, arch: &str) -> Option<ObjectId> {
-        let (_, rollout) =
-            self.rollouts.iter().find(|(group, it)| *group == ALL && it.moved_image() == Some(image))?;
+        let (_, rollout) = self
+            .rollouts
+            .iter()
+            .find(|(group, rollout)| *group == ALL && rollout.moved_image() == Some(image))?;
         let head = Decision::Rollout(ALL).to_string();
         let arch = arch::parse(arch).ok()?;
         let find = |version: &str| release_meant(self.heads, &head, &format!("{image}@{version}"), arch).ok();

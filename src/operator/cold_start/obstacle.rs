@@ -1,4 +1,4 @@
-//! What would keep a machine from booting, and the words for it.
+//! What would keep a machine from booting, and the message for each case.
 
 use serde::{Deserialize, Serialize};
 

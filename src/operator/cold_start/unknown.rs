@@ -1,4 +1,4 @@
-//! What an unknown machine does not get, of all that the configuration and the images give to unlisted machines.
+//! Finds what an unknown machine does not get, although the configuration and the images give it to unlisted machines.
 
 use std::fmt;
 

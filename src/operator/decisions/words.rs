@@ -16,7 +16,7 @@ use rollout::{Action, Rollout};
 use crate::marks::Kind;
 
 /// What is needed to describe heads.
-pub(super) struct Words<'a> {
+pub(super) struct HeadDescriber<'a> {
     pub(super) heads: &'a Heads,
     pub(super) store: &'a Store,
     pub(super) trust_root: TrustRoot,
@@ -24,7 +24,7 @@ pub(super) struct Words<'a> {
     pub(super) objects: &'a [Vec<u8>],
 }
 
-impl Words<'_> {
+impl HeadDescriber<'_> {
     /// Describes the effect of heads, each of which comes with its note.
     pub(super) fn effect(&self, heads: &[(&Head, &str)]) -> String {
         let mut sentences: Vec<(String, Vec<&str>)> = Vec::new();

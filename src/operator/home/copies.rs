@@ -1,4 +1,4 @@
-//! Remembers which configuration each of an operator's copies was when `config get` or `config set` last used it.
+//! Records which configuration each local copy held when `config get` or `config set` last used that copy.
 //!
 //! The record is in the fabric's directory, so that the copies stay as the operator wrote them. It only makes the
 //! search for [undone changes](config::configuration::undone) more exact.

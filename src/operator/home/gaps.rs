@@ -1,4 +1,4 @@
-//! Core: finds what the heads of a fabric name, and a store or a backup lacks.
+//! Core: finds the objects and blobs that a fabric's heads refer to, and that a store or a backup lacks.
 
 use std::collections::{BTreeMap, BTreeSet, HashSet};
 
@@ -16,7 +16,7 @@ const MAX_NAMED: usize = 5;
 /// Something that a head names and that is not there.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Gap {
-    /// Its description, such as "the kernel of debian@1".
+    /// A description of what is missing, such as "the kernel of debian@1".
     pub what: String,
     /// The object or blob; `None` for a signed head.
     pub item: Option<Item>,

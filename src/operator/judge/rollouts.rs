@@ -66,7 +66,7 @@ impl Judge<'_> {
     fn name_of(&self, mac: rollout::Mac) -> String {
         let nics = || self.before.configuration.by_hardware();
         let listed = nics().find(|(key, _)| key.mac() == Some(mac)).map(|(_, name)| name.to_owned());
-        let seen = || self.view.machines.iter().find(|it| it.mac.is_some_and(|own| own.0 == mac));
+        let seen = || self.view.machines.iter().find(|machine| machine.mac.is_some_and(|own| own.0 == mac));
         // The configuration may have given its last name to other hardware.
         let is_own = |label: &String| nics().all(|(_, name)| name != label);
         listed
@@ -97,12 +97,13 @@ impl Judge<'_> {
 
     /// Allows only a pause while a rollout of `group`, or with one of the same machines, is paused.
     fn pauses(&self, scope: &Scope, new: &Rollout) -> anyhow::Result<()> {
-        let is_paused = |it: &&RolloutStatus| it.rollout.action == Action::Hold || it.held_by_member;
-        let overlaps = |it: &RolloutStatus| {
-            is_unfinished(it) && it.rollout.machines.iter().any(|mac| new.number_of(*mac).is_some())
+        let is_paused =
+            |status: &&RolloutStatus| status.rollout.action == Action::Hold || status.held_by_member;
+        let overlaps = |status: &RolloutStatus| {
+            is_unfinished(status) && status.rollout.machines.iter().any(|mac| new.number_of(*mac).is_some())
         };
         let mut paused = self.view.rollouts.iter().filter(is_paused);
-        match paused.find(|it| it.scope == *scope || overlaps(it)) {
+        match paused.find(|status| status.scope == *scope || overlaps(status)) {
             Some(paused) => require(new.action == Action::Hold, || {
                 format!(
                     "only a person can resume, replace or take back the paused rollout of {}",
@@ -138,7 +139,7 @@ impl Judge<'_> {
         let ids = heads
             .filter_map(|head| head.target.filter(|_| matches!(Decision::of(&head), Decision::Rollout(_))));
         let mut rollouts = ids.filter_map(|id| Rollout::decode(&self.object(id).ok()?).ok());
-        rollouts.any(|it| !it.keeps_version() && it.number_of(mac).is_some())
+        rollouts.any(|rollout| !rollout.keeps_version() && rollout.number_of(mac).is_some())
     }
 
     /// Allows that any rollout skips the machines that get a mark, and that a reboot or waves skip those that get another

@@ -36,7 +36,10 @@ pub(super) fn archive(planner: &Planner<'_>) -> Decided {
     let archives = Heads::archive(planner.key()?, dead, now)?;
     let publication =
         Publication { heads: archives.into_iter().map(Vec::from).collect(), ..Publication::default() };
-    Ok((Plan::on_purpose(view, publication).under(CommitAction::Rule).unless_empty(), Outcome::Plain))
+    Ok((
+        Plan::on_purpose(view, publication).with_commit_action(CommitAction::Rule).unless_empty(),
+        Outcome::Plain,
+    ))
 }
 
 /// Says what to do if a node may be too old for archives. Such a node would restore withdrawn heads.

@@ -54,11 +54,11 @@ impl From<Skipped> for Note {
 /// Machines that are to be switched.
 #[derive(Debug)]
 pub struct Switching {
-    /// Their names.
+    /// The names of the machines.
     pub machines: Vec<String>,
-    /// What their BMCs do.
+    /// What the machines' BMCs do.
     pub switch: Switch,
-    /// The reason for their marks.
+    /// The reason for the machines' marks.
     pub reason: String,
     /// How fast the command works.
     pub pace: BmcPace,
@@ -143,7 +143,7 @@ fn awaited<'a>(known: &'a RolloutStatus, marked: &[&str], kind: Option<Kind>) ->
 pub(super) fn power(planner: &Planner<'_>, request: &Power) -> Decided {
     let view = planner.view;
     let machines = view.select(&request.range, std::iter::empty())?;
-    let mut plan = Plan::nothing().under(CommitAction::Switching(machines.clone()));
+    let mut plan = Plan::nothing().with_commit_action(CommitAction::Switching(machines.clone()));
     if let Switch::Cycle(_) = request.switch {
         plan.effects = power_cycle(view, &machines, &request.allowed)?;
     }
@@ -241,15 +241,15 @@ fn check_machines(view: &View<'_>, image: &str, names: &[&str]) -> anyhow::Resul
     let configuration = view.configuration()?;
     foreign::check_machines(view.fabric, configuration, image, names.iter().copied())?;
     let wanted: HashSet<&str> = names.iter().copied().collect();
-    let is_meant = |machine: &&Machine| {
+    let is_selected = |machine: &&Machine| {
         wanted.contains(machine.name.as_str()) || wanted.contains(once::machine(None, machine.mac).as_str())
     };
-    let mut meant: Vec<&Machine> = view.machines.iter().filter(is_meant).collect();
+    let mut selected: Vec<&Machine> = view.machines.iter().filter(is_selected).collect();
     // Marked machines count only if the operator means exactly those.
-    if !meant.iter().all(|machine| machine.is_excused()) {
-        meant.retain(|machine| !machine.is_excused());
+    if !selected.iter().all(|machine| machine.is_excused()) {
+        selected.retain(|machine| !machine.is_excused());
     }
-    check_arch(&view.fabric.heads, image, meant)?;
+    check_arch(&view.fabric.heads, image, selected)?;
     orders::check_identified(configuration, names)
 }
 

@@ -22,7 +22,7 @@ use crate::view::View;
 
 /// A configuration to set.
 pub(super) struct Request<'a> {
-    /// Its files as they are signed, without the secret of the list.
+    /// The configuration's files as they are signed, without the secret of the list.
     pub(super) files: ConfigurationFiles,
     /// What the files say.
     pub(super) configuration: Arc<Configuration>,
@@ -193,7 +193,7 @@ fn lasting_secret(view: &View<'_>) -> anyhow::Result<Option<Secret>> {
     let mut newest_first = [&active.configuration].into_iter().chain(&log);
     Ok(newest_first
         .find(|configuration| configuration.admits_listed() || !list::machines(configuration).is_empty())
-        .and_then(|it| Secret::of(it)))
+        .and_then(|configuration| Secret::of(configuration)))
 }
 
 /// Returns the heads that make the memberships match the list of `next`.

@@ -14,7 +14,7 @@ use model::text::Printable;
 use rollout::{ALL, Action, RestartBy, Rollout};
 
 use super::{Harm, Refused};
-use crate::cold_start::{ColdStart, Obstacle, Prospect, Why, Withheld, holds_pool_address, is_member};
+use crate::cold_start::{ColdStart, NeedReason, Obstacle, Prospect, Withheld, holds_pool_address, is_member};
 use crate::machines::{Machine, Stage, System};
 use crate::marks::Kind;
 use crate::rollouts::Choices;
@@ -140,8 +140,8 @@ pub(super) fn compare(view: &View<'_>, after: &Choices<'_>) -> Vec<Effect> {
         }
         // A person may have allowed that harm for one rollout, but not for the next.
         let next_turn = machine.mac.and_then(|mac| rebooting_after.get(&mac.0));
-        let is_known =
-            next_turn.is_some_and(|turn| before.rollouts.iter().any(|(_, it)| it.id == turn.rollout.id));
+        let is_known = next_turn
+            .is_some_and(|turn| before.rollouts.iter().any(|(_, rollout)| rollout.id == turn.rollout.id));
         let was_stopped = is_known && stopped_reboot(machine, old, &rebooting_before).is_some();
         if let Some(obstacle) = stopped_reboot(machine, new, &rebooting_after).filter(|_| !was_stopped) {
             own.retain(|change| *change != Regression::Obstacle(obstacle.clone()));
@@ -312,7 +312,7 @@ fn of_cold_start(
         _ => !(was_shut_out && obstacle.is_about_admission()),
     });
     let Some(name) = old.listed_as else {
-        // Dropping the strangers is like dropping listed machines.
+        // Dropping the unlisted machines is like dropping listed machines.
         let change = |obstacle| match obstacle {
             Obstacle::NotListed => Regression::Dropped(Some(obstacle)),
             _ => Regression::Obstacle(obstacle),
@@ -393,7 +393,8 @@ struct Turn<'a> {
 /// Returns the machines that still have a turn.
 fn rebooting<'a>(view: &View<'_>, choices: &'a Choices<'_>) -> BTreeMap<rollout::Mac, Turn<'a>> {
     let mut rebooting = BTreeMap::new();
-    let mut going = Vec::from_iter(choices.rollouts.iter().filter(|(_, it)| it.action == Action::Go));
+    let mut going =
+        Vec::from_iter(choices.rollouts.iter().filter(|(_, rollout)| rollout.action == Action::Go));
     // Without the boot of an old node, nobody reboots in a handover.
     going.retain(|(_, rollout)| {
         !rollout.hands_over() || rollout.kind != rollout::Kind::Reboot { boots: Vec::new() }
@@ -404,9 +405,15 @@ fn rebooting<'a>(view: &View<'_>, choices: &'a Choices<'_>) -> BTreeMap<rollout:
         let label = format!("{}@{}", rollout.image, rollout.to);
         let targets = scope.group().map_or_default(|group| ColdStart::of(choices).rolled_out(group, &label));
         let mut done = HashSet::new();
-        for status in view.rollouts.iter().filter(|it| it.scope == *scope && it.rollout.id == rollout.id) {
+        for status in
+            view.rollouts.iter().filter(|status| status.scope == *scope && status.rollout.id == rollout.id)
+        {
             let machines = status.rollout.machines.iter().zip(&status.machines);
-            done.extend(machines.filter(|(_, it)| it.state.is_done() || it.skipped).map(|(mac, _)| *mac));
+            done.extend(
+                machines
+                    .filter(|(_, machine)| machine.state.is_done() || machine.skipped)
+                    .map(|(mac, _)| *mac),
+            );
         }
         for (number, mac) in rollout.machines.iter().enumerate() {
             if !rollout.is_skipped(number) && !done.contains(mac) {
@@ -453,7 +460,7 @@ fn ways_back(
         return groups;
     }
     for need in ColdStart::of(before).needs(view.moment.seconds) {
-        if let Why::WayBack(group) = need.why
+        if let NeedReason::WayBack(group) = need.why
             && removed.contains(&need.release)
         {
             groups.insert(group, need.label);

@@ -11,7 +11,7 @@ use rollout::status::{RolloutMachine, RolloutStatus};
 use rollout::{HEAD, Scope};
 
 use crate::choice::Reason;
-use crate::cold_start::{ColdStart, Why};
+use crate::cold_start::{ColdStart, NeedReason};
 use crate::machines::{Machine, Stage, names};
 use crate::plan::{Decided, Harm, Names, Outcome, Plan, Planner, owners};
 use crate::publish::{Publication, Signer};
@@ -154,7 +154,7 @@ fn pinned(view: &View<'_>, versions: &[Version]) -> BTreeSet<String> {
         needs.extend(cold_start.needs_with(&candidate));
     }
     let booted: HashSet<ObjectId> = cold_start.booted().iter().map(|need| need.release).collect();
-    needs.retain(|need| matches!(need.why, Why::Pinned | Why::Booted(_, Reason::Pinned)));
+    needs.retain(|need| matches!(need.why, NeedReason::Pinned | NeedReason::Booted(_, Reason::Pinned)));
     needs.retain(|need| {
         !booted.contains(&need.release) && versions.iter().any(|gone| gone.id == need.release)
     });
@@ -164,15 +164,15 @@ fn pinned(view: &View<'_>, versions: &[Version]) -> BTreeSet<String> {
 /// Refuses to remove a version whose files a machine is about to request.
 fn check_unread(view: &View<'_>, version: &Version) -> anyhow::Result<()> {
     let label = version.label();
-    let ordered = names(view.machines.iter().filter(|it| it.order.as_ref() == Some(&label)));
+    let ordered = names(view.machines.iter().filter(|machine| machine.order.as_ref() == Some(&label)));
     ensure!(
         ordered.is_empty(),
         "{label} is the next boot of {ordered}: use `bootfabric boot cancel` first, or --force"
     );
 
-    let reads = |it: &&Machine| it.reads_from_others() && it.release() == Some(version.id);
+    let reads = |machine: &&Machine| machine.reads_from_others() && machine.release() == Some(version.id);
     let (booting, running): (Vec<_>, Vec<_>) =
-        view.machines.iter().filter(reads).partition(|it| it.stage == Stage::Booting);
+        view.machines.iter().filter(reads).partition(|machine| machine.stage == Stage::Booting);
     ensure!(
         running.is_empty(),
         "these machines read the root of {label} from other nodes, and would hang without it: {}. Reboot them first, or use --force",

@@ -151,7 +151,8 @@ pub(super) fn expel(planner: &Planner<'_>, root: &RootKey, members: &[String]) -
     for name in members {
         signer.head(Head::member(name), None)?;
     }
-    let plan = Plan::new(planner.view, signer, Harm::ALL)?.under(CommitAction::Unlogged).unless_empty();
+    let plan =
+        Plan::new(planner.view, signer, Harm::ALL)?.with_commit_action(CommitAction::Unlogged).unless_empty();
     Ok((plan, Outcome::Plain))
 }
 
@@ -194,8 +195,9 @@ fn orders(planner: &mut Planner<'_>, key: OperatorId) -> BTreeMap<String, Vec<St
 fn choose(wanted: &str, keys: &[Key]) -> anyhow::Result<Key> {
     let digits = wanted.to_ascii_lowercase();
     let has_digits = |key: &Key| key.fingerprint.starts_with(&digits) || key.key.to_string() == digits;
-    let is_meant = |key: &&Key| key.name == wanted || (digits.len() >= MIN_DIGITS && has_digits(key));
-    let (revoked, valid): (Vec<&Key>, Vec<&Key>) = keys.iter().filter(is_meant).partition(|key| key.revoked);
+    let is_selected = |key: &&Key| key.name == wanted || (digits.len() >= MIN_DIGITS && has_digits(key));
+    let (revoked, valid): (Vec<&Key>, Vec<&Key>) =
+        keys.iter().filter(is_selected).partition(|key| key.revoked);
     match (valid.as_slice(), revoked.first(), wanted.parse()) {
         ([key], ..) | ([], Some(key), _) => Ok(Key::clone(key)),
         ([], None, Ok(key)) => Ok(Key::new("", key)),

@@ -258,16 +258,16 @@ pub(super) fn withdraw(
     typed: &str,
     names: &BTreeSet<String>,
 ) -> anyhow::Result<Vec<Mac>> {
-    let mut meant: HashSet<Mac> = typed.parse().into_iter().collect();
+    let mut selected: HashSet<Mac> = typed.parse().into_iter().collect();
     for name in names.iter().map(String::as_str).chain([typed]) {
-        meant.extend(seen(view, name).and_then(|machine| machine.mac));
+        selected.extend(seen(view, name).and_then(|machine| machine.mac));
     }
     let mut withdrawn = Vec::new();
     for head in view.fabric.heads.below(known::HEAD).filter(|head| head.head.target.is_some()) {
         let Decision::Accepted(mac) = Decision::of(&head.head) else { continue };
         let Ok(mac) = mac.parse() else { continue };
         let own_name = default_name(mac);
-        if meant.contains(&mac)
+        if selected.contains(&mac)
             || own_name == typed
             || names.contains(&own_name)
             || names.contains(&head.note)

@@ -67,7 +67,7 @@ pub enum Note {
 /// New members.
 #[derive(Debug)]
 pub struct Admitted {
-    /// Their names and nodes.
+    /// The name and node id of each new member.
     pub members: Vec<(String, NodeId)>,
     /// The nodes that lose their names to them.
     pub displaced: Vec<NodeId>,
@@ -82,9 +82,9 @@ pub struct Admitted {
 /// Withdrawn memberships.
 #[derive(Debug)]
 pub struct Revoked {
-    /// Their names.
+    /// The names of the revoked members.
     pub names: BTreeSet<String>,
-    /// Their nodes.
+    /// The node ids of the revoked members.
     pub nodes: Vec<NodeId>,
     /// The MAC addresses that are no longer accepted.
     pub macs: Vec<Mac>,
@@ -186,11 +186,11 @@ fn sign_admissions(
 
 /// Returns the MAC addresses of the machine that has the member name `name`.
 fn macs_of(view: &View<'_>, name: &str) -> BTreeSet<Mac> {
-    let is_meant = |machine: &str| machine.eq_ignore_ascii_case(list::machine_name(name));
+    let is_selected = |machine: &str| machine.eq_ignore_ascii_case(list::machine_name(name));
     let listed = view.configuration().into_iter().flat_map(Configuration::by_hardware);
-    let listed = listed.filter(|(_, machine)| is_meant(machine)).filter_map(|(key, _)| key.mac().map(Mac));
+    let listed = listed.filter(|(_, machine)| is_selected(machine)).filter_map(|(key, _)| key.mac().map(Mac));
     let seen =
-        view.machines.iter().filter(|machine| machine.stage != Stage::Operator && is_meant(&machine.name));
+        view.machines.iter().filter(|machine| machine.stage != Stage::Operator && is_selected(&machine.name));
     let by_default = mac_in_default_name(name);
     listed.chain(seen.filter_map(|machine| machine.mac)).chain(by_default).collect()
 }

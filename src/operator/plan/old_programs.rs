@@ -1,4 +1,4 @@
-//! Refuses what an old program in use may not understand.
+//! Refuses a change that an older release of bootfabric, which is still in use, may not understand.
 //!
 //! A release works beside the previous one, and has no code for any older one. Building and rolling out images,
 //! restoring, and revoking are never refused here: an upgrade or an emergency needs them.

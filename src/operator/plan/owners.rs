@@ -18,7 +18,7 @@ use crate::plan::{Names, Plan, Planner, list};
     Printable::line(path),
     list(owners.iter().cloned())
 )]
-pub struct Shift {
+pub struct OwnerChange {
     old: String,
     new: String,
     path: String,
@@ -31,7 +31,7 @@ pub struct Shift {
 #[expect(missing_docs, reason = "the text of each note describes it")]
 pub enum Note {
     #[display("Warning: {_0} Ignore this if those machines have never run that version.")]
-    Shift(Box<Shift>),
+    OwnerChange(Box<OwnerChange>),
     #[display(
         "Warning: the owners of kept data are not checked, because this store lacks the root of {old} or {new}."
     )]
@@ -58,12 +58,12 @@ pub(super) fn refuse(planner: &mut Planner<'_>, plan: &Plan) -> anyhow::Result<(
 /// Only warns of that: a configuration may give a version to machines that have no data yet.
 pub(super) fn warn(planner: &mut Planner<'_>, plan: &Plan) {
     match shifts(planner, plan) {
-        Ok(shifts) => planner.note_all(shifts.into_iter().map(|shift| Note::Shift(Box::new(shift)))),
+        Ok(shifts) => planner.note_all(shifts.into_iter().map(|shift| Note::OwnerChange(Box::new(shift)))),
         Err(error) => planner.note(Note::Unchecked(format!("{error:#}"))),
     }
 }
 
-fn shifts(planner: &mut Planner<'_>, plan: &Plan) -> anyhow::Result<Vec<Shift>> {
+fn shifts(planner: &mut Planner<'_>, plan: &Plan) -> anyhow::Result<Vec<OwnerChange>> {
     let view = planner.view;
     let mut shifts = Vec::new();
     // A release must stay possible while the configuration is damaged.
@@ -89,7 +89,13 @@ fn shifts(planner: &mut Planner<'_>, plan: &Plan) -> anyhow::Result<Vec<Shift>> 
             let owners = roots.shifts_in(&path);
             if !owners.is_empty() {
                 let machines = names.into_iter().collect();
-                shifts.push(Shift { old: old.image.clone(), new: new.image.clone(), path, machines, owners });
+                shifts.push(OwnerChange {
+                    old: old.image.clone(),
+                    new: new.image.clone(),
+                    path,
+                    machines,
+                    owners,
+                });
             }
         }
     }

@@ -21,7 +21,7 @@ use crate::view::View;
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, serde::Serialize)]
 #[serde(rename_all = "kebab-case")]
 pub enum Absence {
-    /// The machine runs a foreign image, or boots one next.
+    /// The machine runs a third-party image, or boots one next.
     Foreign,
     /// The configuration gives the machine another image.
     OtherImage,
@@ -52,11 +52,11 @@ impl Absence {
 /// The machines of a group, for a rollout of one image.
 #[derive(Debug, Default)]
 pub(super) struct Participants<'a> {
-    /// Those that follow rollouts of the image, whether they run or not.
+    /// The machines that follow rollouts of the image, whether they run or not.
     free: Vec<&'a Machine>,
-    /// Those that would, but are marked as off.
+    /// The machines that would follow the rollout, but are marked as off.
     marked_off: Vec<&'a Machine>,
-    /// Those that would, but have an order to boot once.
+    /// The machines that would follow the rollout, but have a one-time boot pending.
     pub(super) ordered: BTreeSet<rollout::Mac>,
     left_out: BTreeMap<Absence, Vec<&'a Machine>>,
     /// The versions of the image by their releases. Two builds may call themselves the same.
@@ -72,7 +72,7 @@ impl<'a> Participants<'a> {
         Self::sort(view, image, group, |machine| machine.mark)
     }
 
-    /// The same for a way back. A marked machine that is online must leave the bad version too.
+    /// Sorts the machines of `group` for a rollback. A marked machine that is online must leave the bad version too.
     pub(super) fn of_way_back(view: &'a View<'_>, image: &str, group: &str) -> anyhow::Result<Self> {
         Self::sort(view, image, group, |machine| machine.mark.filter(|_| !machine.is_online))
     }
@@ -161,7 +161,7 @@ impl<'a> Participants<'a> {
         }
     }
 
-    /// Returns the machines that ran when they were last heard, and that nobody has marked as off.
+    /// Returns the machines that ran when they were last seen, and that nobody has marked as off.
     pub(super) fn silent(&self) -> impl Iterator<Item = &'a Machine> {
         self.free.iter().copied().filter(|machine| !machine.is_online && machine.stage == Stage::Running)
     }

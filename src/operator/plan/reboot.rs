@@ -11,7 +11,7 @@ use rollout::{Rollout, Scope};
 
 use crate::machines::{Machine, Stage, names};
 use crate::plan::rollouts::{NEEDS_NODE, Note, is_unfinished, refuse_busy, sign};
-use crate::plan::rules::{self, GroupRules, Typed};
+use crate::plan::rules::{self, GroupRules, RuleOptions};
 use crate::plan::{CommitAction, Decided, Names, Outcome, Plan, Planner, Question, require_contact};
 use crate::request;
 use crate::view::View;
@@ -19,7 +19,7 @@ use crate::view::View;
 /// A new reboot.
 #[derive(Debug)]
 pub struct Rebooting {
-    /// Its rollout.
+    /// The rollout that reboots the machines.
     pub rollout: Rollout,
     /// The names of its machines, in the order of their turns.
     pub machines: Vec<String>,
@@ -43,7 +43,7 @@ pub(super) fn reboot(planner: &mut Planner<'_>, request: &request::Reboot) -> De
     let request::Reboot { max_down, turn, allowed, .. } = request;
     // A policy's soak time is for new versions. A person's reboot has no option for it, so the configuration decides.
     let soak = planner.author.policy().map(|_| 0);
-    let typed = Typed { commands: &turn.commands, soak, max_down: *max_down, allowed };
+    let typed = RuleOptions { commands: &turn.commands, soak, max_down: *max_down, allowed };
     let rules = rules::apply(planner, &mut rollout, &typed, &BTreeSet::new())?;
     planner.note_all(Names::of(chosen.left_out).any().map(Note::MarkedStayUp));
     let behind = chosen.machines.iter().copied().filter(|machine| machine.is_behind);
@@ -52,7 +52,7 @@ pub(super) fn reboot(planner: &mut Planner<'_>, request: &request::Reboot) -> De
     let plan = if !request.is_dry_run {
         sign(planner, &Scope::Reboot, &rollout, &request.allowed)?.asking([Question::Reboot])
     } else if planner.key().is_ok() {
-        sign(planner, &Scope::Reboot, &rollout, &request.allowed)?.under(CommitAction::Nothing)
+        sign(planner, &Scope::Reboot, &rollout, &request.allowed)?.with_commit_action(CommitAction::Nothing)
     } else {
         // A dry run needs no key, and then checks less.
         Plan::nothing()
@@ -66,9 +66,9 @@ pub(super) fn reboot(planner: &mut Planner<'_>, request: &request::Reboot) -> De
 /// The machines of a reboot.
 #[derive(Debug)]
 struct Reboot<'a> {
-    /// Those that reboot, in the order of their turns.
+    /// The machines that reboot, in the order of their turns.
     machines: Vec<&'a Machine>,
-    /// Those that are marked, and do not run.
+    /// The machines that are marked, and do not run.
     left_out: Vec<&'a Machine>,
 }
 
@@ -79,11 +79,17 @@ impl<'a> Reboot<'a> {
     /// If one of them does not run and has no mark, is part of a rollout, or would come back without a node.
     fn of(view: &'a View<'_>, wanted: &[&str], own: Option<Mac>) -> anyhow::Result<Self> {
         require_contact(view, "")?;
-        let runs = |it: &&Machine| it.is_online && it.stage == Stage::Running && it.system.is_some();
+        let runs = |machine: &&Machine| {
+            machine.is_online && machine.stage == Stage::Running && machine.system.is_some()
+        };
         let running: HashMap<&str, &Machine> =
-            view.machines.iter().filter(runs).map(|it| (it.name.as_str(), it)).collect();
-        let marked: HashMap<&str, &Machine> =
-            view.machines.iter().filter(|it| it.is_excused()).map(|it| (it.name.as_str(), it)).collect();
+            view.machines.iter().filter(runs).map(|machine| (machine.name.as_str(), machine)).collect();
+        let marked: HashMap<&str, &Machine> = view
+            .machines
+            .iter()
+            .filter(|machine| machine.is_excused())
+            .map(|machine| (machine.name.as_str(), machine))
+            .collect();
         let mut reboot = Self { machines: Vec::new(), left_out: Vec::new() };
         let mut absent = Vec::new();
         for name in wanted {
@@ -163,7 +169,8 @@ impl<'a> Reboot<'a> {
 pub(super) fn leaving<'a>(view: &View<'_>, machines: &[&'a Machine]) -> anyhow::Result<Vec<&'a Machine>> {
     let chooser = view.choices()?.chooser();
     let is_foreign = |image: &str| foreign::is_image(&view.fabric.heads, image);
-    let leaves =
-        |it: &&Machine| it.order.is_some() || chooser.image_of(Some(&it.name)).is_some_and(is_foreign);
+    let leaves = |machine: &&Machine| {
+        machine.order.is_some() || chooser.image_of(Some(&machine.name)).is_some_and(is_foreign)
+    };
     Ok(machines.iter().copied().filter(leaves).collect())
 }

@@ -60,7 +60,7 @@ pub(super) fn keep(planner: &Planner<'_>, rule: Option<Retention>, image: Option
 pub(super) fn after_build(planner: &Planner<'_>) -> Decided {
     let view = planner.view;
     let (plan, retired) = remove(view, planner.signer()?, &view.fabric.heads)?;
-    let plan = plan.under(CommitAction::Rule).unless_empty();
+    let plan = plan.with_commit_action(CommitAction::Rule).unless_empty();
     Ok((plan.ending_with(retired.names().map(images::Note::Retired)), Outcome::Plain))
 }
 
@@ -99,7 +99,7 @@ fn remove(view: &View<'_>, mut signer: Signer<'_>, rules: &Heads) -> anyhow::Res
         needed.extend(needs.iter().map(|need| need.release));
         // A version stays for all architectures, or goes for all.
         let labels: HashSet<String> =
-            all.iter().filter(|it| needed.contains(&it.id)).map(Version::label).collect();
+            all.iter().filter(|version| needed.contains(&version.id)).map(Version::label).collect();
         old.retain(|version| !labels.contains(&version.label()));
     }
 
@@ -117,7 +117,8 @@ fn remove(view: &View<'_>, mut signer: Signer<'_>, rules: &Heads) -> anyhow::Res
 fn beyond_rules(all: &[Version], rules: &Heads) -> Vec<Version> {
     // A version must also be old by its time: an operator who was cut off gives a new build a low number.
     let mut by_time = all.to_vec();
-    by_time.sort_by_cached_key(|it| Reverse(rules.get(&it.head()).and_then(|known| known.signed_at)));
+    by_time
+        .sort_by_cached_key(|version| Reverse(rules.get(&version.head()).and_then(|known| known.signed_at)));
     let old = &beyond_count(all, rules) & &beyond_count(&by_time, rules);
     all.iter().filter(|version| old.contains(&version.id)).cloned().collect()
 }

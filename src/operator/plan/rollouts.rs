@@ -32,7 +32,7 @@ pub(super) const NEEDS_NODE: &str =
 /// A changed rollout.
 #[derive(Debug)]
 pub struct Changed {
-    /// Its group.
+    /// The scope of the rollout.
     pub scope: Scope,
     /// The rollout as it is to be.
     pub rollout: Rollout,
@@ -43,20 +43,20 @@ pub struct Changed {
 /// A change of a rollout.
 #[derive(Debug)]
 pub enum Step {
-    /// It is paused.
+    /// The rollout is paused.
     Held,
-    /// It continues.
+    /// The rollout continues.
     Resumed,
-    /// It continues without these machines.
+    /// The rollout continues without these machines.
     Skipped(Names),
-    /// It goes back.
+    /// The rollout goes back.
     TakenBack {
         /// If the command waits for the rollout and finishes it: the harms that the operator has allowed.
         finishes_with: Option<Vec<Harm>>,
         /// Whether that concerns all machines of the group that have the image.
         is_of_all: bool,
     },
-    /// It is finished.
+    /// The rollout is finished.
     Finished {
         /// Whether that concerns all machines of the group that have the image.
         is_of_all: bool,
@@ -96,11 +96,11 @@ pub(super) fn refuse_busy(view: &View<'_>, machines: &[&Machine], own: &Scope) -
 /// # Errors
 /// If there is none, or there are several.
 pub fn select<'a>(rollouts: &'a [RolloutStatus], group: Option<&str>) -> anyhow::Result<&'a RolloutStatus> {
-    let is_meant = |known: &&RolloutStatus| match group {
+    let is_selected = |known: &&RolloutStatus| match group {
         Some(wanted) => known.scope.text() == wanted,
         None => is_unfinished(known) || !known.rollout.keeps_version() && !rollouts.iter().any(is_unfinished),
     };
-    match rollouts.iter().filter(is_meant).collect::<Vec<_>>().as_slice() {
+    match rollouts.iter().filter(is_selected).collect::<Vec<_>>().as_slice() {
         [one] => Ok(one),
         // Waves that have ended can say what to do instead.
         [] => Ok(rollouts
@@ -205,8 +205,8 @@ fn way_back(planner: &mut Planner<'_>, known: &RolloutStatus) -> anyhow::Result<
 
     let heads = &view.fabric.heads;
     let label = format!("{image}@{}", rollout.to);
-    let meant = |arch| release_meant(heads, &scope.head(), &label, arch);
-    if !arch::ALL.into_iter().any(|arch| meant(arch).is_ok()) {
+    let resolve = |arch| release_meant(heads, &scope.head(), &label, arch);
+    if !arch::ALL.into_iter().any(|arch| resolve(arch).is_ok()) {
         if let Err(error) = find_release(heads, &label, None) {
             bail!("the way back is gone: {error}. `bootfabric rollout start` can lead to any other version");
         }
@@ -273,12 +273,13 @@ pub(super) fn skip(planner: &Planner<'_>, group: Option<&str>, machines: &str) -
     let directory = view.directory(view.machines.iter());
     let mut by_scope = BTreeMap::<&Scope, (Rollout, Vec<String>)>::new();
     for word in typed(machines).map_err(anyhow::Error::msg)? {
-        let find = |is_meant: &dyn Fn(&rollout::Mac, &str) -> bool| {
+        let find = |is_selected: &dyn Fn(&rollout::Mac, &str) -> bool| {
             known.iter().find_map(|known| {
                 let machines = known.rollout.machines.iter().zip(&known.machines).enumerate();
-                let meant = machines.filter(|(_, (mac, machine))| is_meant(mac, &machine.name));
+                let selected = machines.filter(|(_, (mac, machine))| is_selected(mac, &machine.name));
                 // Replaced hardware has the name of its successor.
-                let (place, _) = meant.min_by_key(|(_, (_, machine))| (machine.skipped, machine.online))?;
+                let (place, _) =
+                    selected.min_by_key(|(_, (_, machine))| (machine.skipped, machine.online))?;
                 Some((*known, place))
             })
         };
@@ -386,8 +387,8 @@ pub(crate) fn without_excused(view: &View<'_>, known: &RolloutStatus) -> Rollout
     let excused: HashSet<String> = view
         .machines
         .iter()
-        .filter(|it| it.is_excused())
-        .filter_map(|it| Some(it.mac?.to_string()))
+        .filter(|machine| machine.is_excused())
+        .filter_map(|machine| Some(machine.mac?.to_string()))
         .collect();
     let mut known = without_replaced(view, known);
     known.machines.retain(|machine| machine.state.is_done() || !excused.contains(&machine.mac));

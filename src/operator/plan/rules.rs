@@ -21,7 +21,7 @@ use crate::view::View;
 pub const OTHERS: &str = "the others";
 
 /// What the command line says about the rules of a rollout.
-pub(super) struct Typed<'a> {
+pub(super) struct RuleOptions<'a> {
     pub(super) commands: &'a Commands,
     pub(super) soak: Option<u32>,
     pub(super) max_down: Option<Amount>,
@@ -31,14 +31,14 @@ pub(super) struct Typed<'a> {
 /// Machines that have the same groups and rules in a new rollout. Field names are an interface.
 #[derive(Debug, Clone, serde::Serialize)]
 pub struct GroupRules {
-    /// Their groups.
+    /// The machines' groups.
     pub groups: Vec<String>,
-    /// Their names.
+    /// The machines' names.
     pub machines: Vec<String>,
-    /// Their commands, as they are written.
+    /// The machines' commands, as they are written.
     #[serde(flatten)]
     pub commands: Commands,
-    /// Their soak time in seconds.
+    /// The machines' soak time in seconds.
     pub soak: u32,
     /// Whether they keep their jobs, because a configuration neither reboots them nor restarts a unit.
     pub undisturbed: bool,
@@ -58,7 +58,7 @@ pub(crate) fn names_by_mac<'a>(view: &'a View<'_>) -> BTreeMap<Mac, &'a str> {
 pub(super) fn apply(
     planner: &Planner<'_>,
     rollout: &mut Rollout,
-    typed: &Typed<'_>,
+    typed: &RuleOptions<'_>,
     later: &BTreeSet<Mac>,
 ) -> anyhow::Result<Vec<GroupRules>> {
     let view = planner.view;
@@ -110,7 +110,7 @@ pub(super) fn apply(
 fn choose(
     configuration: &Configuration,
     name: Option<&str>,
-    typed: &Typed<'_>,
+    typed: &RuleOptions<'_>,
     policy: Option<&Policy>,
 ) -> (Commands, u32) {
     let rules = configuration.rules(name);
@@ -164,7 +164,7 @@ fn set_limits(
 
 /// The limits that the configuration gives to some machines.
 pub(crate) struct Limits {
-    /// Those of groups, with one for the other machines; empty if no group has one.
+    /// The limits of groups, with one for the other machines; empty if no group has one.
     groups: Vec<Limit>,
     /// The most machines that they let go down together.
     pub(crate) total: u32,
@@ -249,8 +249,13 @@ fn refuse_shared_limits(view: &View<'_>, rollout: &Rollout) -> anyhow::Result<()
 
 impl request::Upgrade {
     /// Returns what the options of `upgrade` say about the rules.
-    pub(super) fn typed(&self) -> Typed<'_> {
-        Typed { commands: &self.turn.commands, soak: None, max_down: self.max_down, allowed: &self.allowed }
+    pub(super) fn typed(&self) -> RuleOptions<'_> {
+        RuleOptions {
+            commands: &self.turn.commands,
+            soak: None,
+            max_down: self.max_down,
+            allowed: &self.allowed,
+        }
     }
 }
 

@@ -95,9 +95,9 @@ fn labelled(label: &str, problems: &[Problem]) -> String {
 /// The active configuration, and its successor.
 #[derive(Debug, Clone)]
 pub struct Changes {
-    /// The active one.
+    /// The active configuration.
     pub now: LoadedConfig,
-    /// Its successor.
+    /// The configuration that replaces the active one.
     pub next: LoadedConfig,
     /// Whether files are encrypted again.
     pub is_encrypted_again: bool,
@@ -110,9 +110,9 @@ pub struct Configured {
     pub path: Option<PathBuf>,
     /// The files.
     pub config: LoadedConfig,
-    /// The id of the settings that have them in the end.
+    /// The id of the settings that contain the files in the end.
     pub id: ObjectId,
-    /// Those settings.
+    /// The settings with the id `id`.
     pub settings: Settings,
     /// What they replace; `None` if they are the active ones.
     pub replaced: Option<Replaced>,
@@ -166,7 +166,7 @@ impl Origin {
     }
 }
 
-/// What the operator has said about a change.
+/// The operator's options for a change.
 struct Options {
     origin: Origin,
     checks: Checks,

@@ -19,9 +19,9 @@ pub const NO_RESPONDER: &str =
 /// The change that settles a conflict.
 #[derive(Debug)]
 pub struct KeptChange {
-    /// Its id.
+    /// The change's id.
     pub id: String,
-    /// Its heads.
+    /// The change's heads.
     pub heads: Vec<Head>,
 }
 

@@ -1,4 +1,4 @@
-//! What follows a machine or a group that a new configuration renames, and what ends with replaced hardware.
+//! Carries marks and rollouts over when a configuration renames a machine or a group, or ends them for replaced hardware.
 //!
 //! Marks and one-time boots belong to a machine's name, a rollout to a group's name, and a turn to a MAC address.
 //! So the plan that makes a configuration active also signs the heads of its `Succession`.
@@ -30,7 +30,7 @@ use crate::view::{ClusterView, View};
 /// A note about machines, without their names.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Display)]
 #[expect(missing_docs, reason = "the text of each fate describes it")]
-pub enum Fate {
+pub enum NoteKind {
     #[display("note: the mark `{}` moves to the new name", _0.word())]
     MarkMoves(Kind),
     #[display("note: the mark `{}` ends with the old hardware", _0.word())]
@@ -64,7 +64,7 @@ pub enum Fate {
 #[expect(missing_docs, reason = "the text of each note describes it")]
 pub enum Note {
     #[display("{_0}: {_1}")]
-    Machines(Fate, Names),
+    Machines(NoteKind, Names),
     #[display("note: the rollout of {former} becomes that of {scope}, so its machines keep their version")]
     RolloutMoves { former: Scope, scope: Scope },
 }
@@ -96,7 +96,7 @@ pub(crate) struct Succession {
     rollouts: BTreeMap<Scope, NextRollout>,
     /// The MAC addresses that waves need not wait for, if the configuration ends them.
     pub(super) retired: BTreeSet<rollout::Mac>,
-    fates: BTreeMap<Fate, BTreeSet<String>>,
+    fates: BTreeMap<NoteKind, BTreeSet<String>>,
 }
 
 impl Succession {
@@ -123,7 +123,7 @@ impl Succession {
         succession
     }
 
-    fn note(&mut self, fate: Fate, machine: &str) {
+    fn note(&mut self, fate: NoteKind, machine: &str) {
         self.fates.entry(fate).or_default().insert(machine.to_owned());
     }
 
@@ -136,7 +136,7 @@ impl Succession {
         }
         for name in lineage.replaced.iter().filter(|name| !lineage.machines.contains_key(**name)) {
             if let Some(kind) = in_force(name) {
-                self.note(if may_mark { Fate::MarkEnds(kind) } else { Fate::MarkStays(kind) }, name);
+                self.note(if may_mark { NoteKind::MarkEnds(kind) } else { NoteKind::MarkStays(kind) }, name);
             }
         }
         for (former, name) in &lineage.machines {
@@ -144,13 +144,13 @@ impl Succession {
             let key = name.to_ascii_lowercase();
             let own = if self.marks.contains_key(&key) { None } else { in_force(name) };
             if let Some(own) = own.filter(|_| kind != Some(Kind::Repair)) {
-                self.note(Fate::MarkStays(own), name);
+                self.note(NoteKind::MarkStays(own), name);
                 continue;
             }
             match kind {
-                Some(kind) => self.note(Fate::MarkMoves(kind), name),
+                Some(kind) => self.note(NoteKind::MarkMoves(kind), name),
                 None if !knows_boots(view) && marks::kind(heads, former) == Some(Kind::Off) => {
-                    self.note(Fate::MarkIsUnknown, name);
+                    self.note(NoteKind::MarkIsUnknown, name);
                 }
                 None => {}
             }
@@ -176,7 +176,7 @@ impl Succession {
             let is_pending = |machine: &Machine| machine.name == *former && machine.order.is_some();
             if !knows_boots(view) || view.machines.iter().any(is_pending) {
                 let name = lineage.machines.get(former).unwrap_or(former);
-                self.note(Fate::BootIsCancelled(order.image.clone()), name);
+                self.note(NoteKind::BootIsCancelled(order.image.clone()), name);
             }
             self.cancelled.insert(head);
         }
@@ -205,11 +205,11 @@ impl Succession {
             };
             let is_awaited = known.is_pending(machine) || known.is_stuck(machine);
             if is_awaited && !may_skip(machine) && rollout.action != Action::Finished {
-                self.note(Fate::TurnStays(scope.clone()), name);
+                self.note(NoteKind::TurnStays(scope.clone()), name);
             } else if let Ok(next) = rollout.changed(RolloutChange::Skip(place)) {
                 rollout = next;
                 if is_awaited {
-                    self.note(Fate::TurnEnds(scope.clone()), name);
+                    self.note(NoteKind::TurnEnds(scope.clone()), name);
                 }
             }
         }
@@ -244,7 +244,7 @@ impl Succession {
                 model::arch::ALL.into_iter().flat_map(|arch| new.possible_boots(Some(name), arch));
             if has_image && !boots.any(|boot| boot.image == label) {
                 let own = next.groups_of(Some(name)).last().map_or(ALL, String::as_str).to_owned();
-                self.note(Fate::VersionIsLost { former: group.to_owned(), label, group: own }, name);
+                self.note(NoteKind::VersionIsLost { former: group.to_owned(), label, group: own }, name);
             }
         }
     }

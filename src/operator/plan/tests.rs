@@ -261,8 +261,8 @@ fn the_right_files_bring_back_a_build_that_has_lost_its_name() {
         bench.keep_one();
     }
     bench.set(&pinning, &[]).unwrap();
-    let meant = model::builds::meant(&bench.fabric().heads, Head::CONFIG, "os", "2", Arch::X86_64);
-    assert_eq!(meant, build.map(model::builds::BuildLookup::Release));
+    let lookup = model::builds::meant(&bench.fabric().heads, Head::CONFIG, "os", "2", Arch::X86_64);
+    assert_eq!(lookup, build.map(model::builds::BuildLookup::Release));
 }
 
 #[test]

@@ -145,7 +145,7 @@ pub(super) fn upgrade(planner: &mut Planner<'_>, request: &Upgrade) -> Decided {
     }
     let mut plan = finish(view, signer, drafts, &request.allowed)?;
     if request.is_dry_run {
-        plan = plan.under(CommitAction::Nothing);
+        plan = plan.with_commit_action(CommitAction::Nothing);
     } else if !is_confirmed && !upgrading.is_empty() {
         plan = plan.asking([Question::Upgrade]);
     }

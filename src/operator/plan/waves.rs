@@ -1,4 +1,4 @@
-//! The plans of a configuration that goes in waves: its start, its end, and the two ways back.
+//! The plans that roll out a configuration in waves: the start, the end, and the two kinds of rollback.
 
 use std::collections::{BTreeSet, HashSet};
 
@@ -11,7 +11,7 @@ use rollout::{Action, Candidate, Generations, Rollout, Scope, State};
 
 use super::configure::{self, Signed};
 use super::rollouts::{is_unfinished, refuse_busy, skip_excused};
-use super::rules::{self, GroupRules, Typed};
+use super::rules::{self, GroupRules, RuleOptions};
 use super::{Harm, Plan, Planner, require_contact};
 use crate::machines::{Machine, Stage};
 use crate::rollouts;
@@ -31,7 +31,7 @@ pub(super) struct Request<'a> {
     /// The size of a wave.
     pub(super) wave: Amount,
     /// The options about the rules.
-    pub(super) typed: Typed<'a>,
+    pub(super) typed: RuleOptions<'a>,
 }
 
 /// Returns the running machines that a change `concerns`, and those that earlier waves may have down. A marked machine

@@ -74,5 +74,5 @@ fn image_of(head: &Head) -> Option<&str> {
 
 fn advice<'a>(name: &str, known: impl IntoIterator<Item = &'a str>, otherwise: &str) -> String {
     misspelt(name, known.into_iter())
-        .map_or_else(|| otherwise.to_owned(), |meant| format!("did you mean `{meant}`?"))
+        .map_or_else(|| otherwise.to_owned(), |suggestion| format!("did you mean `{suggestion}`?"))
 }

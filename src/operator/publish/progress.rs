@@ -1,4 +1,4 @@
-//! What a publication has changed so far, so that a failure can say it.
+//! Tracks what a publication has changed so far, so that an error message can report it.
 
 /// How far a publication has come.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]

@@ -1,4 +1,4 @@
-//! Chooses the release of an operator's node. That node runs no image, but starts with one, and names it to others.
+//! Chooses the release that an operator's node starts with and announces to its peers, although that node runs no image.
 
 #[cfg(test)]
 mod tests;

@@ -125,8 +125,9 @@ impl<'a> Signer<'a> {
         let heads = &self.fabric.heads;
         let known = heads.get(&head.name);
         let mut basis = Basis::default();
-        basis.change =
-            known.filter(|_| intent == Intent::Adjust).map_or_else(|| self.change(), |it| it.basis.change);
+        basis.change = known
+            .filter(|_| intent == Intent::Adjust)
+            .map_or_else(|| self.change(), |known| known.basis.change);
         basis.builds = builds;
         basis.number = number;
         if let Some(known) = known {
@@ -194,8 +195,8 @@ impl<'a> Signer<'a> {
         let mut all = Vec::new();
         for arch in arch::ALL {
             let name = Head::version(image, version, arch);
-            let meant = earlier.and_then(|earlier| builds::meant(heads, earlier, image, version, arch));
-            if let Some(BuildLookup::Release(_) | BuildLookup::NotReceived) = meant {
+            let lookup = earlier.and_then(|earlier| builds::meant(heads, earlier, image, version, arch));
+            if let Some(BuildLookup::Release(_) | BuildLookup::NotReceived) = lookup {
                 all.extend(
                     earlier.and_then(|earlier| builds::named_by(heads, earlier, image, version, arch)),
                 );
@@ -219,7 +220,7 @@ impl<'a> Signer<'a> {
             return Err(Refusal::Conflict(subject(&[&known.head])).into());
         }
         let generation = leap(heads.next_generation(name));
-        if !self.publication.read().any(|it| it.head.name == name) {
+        if !self.publication.read().any(|dated| dated.head.name == name) {
             self.sign_draft(Draft::repeating(known, generation, Intent::Adjust))?;
         }
         Ok(())

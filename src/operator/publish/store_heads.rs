@@ -1,4 +1,4 @@
-//! Makes what a store keeps follow the signed heads.
+//! Updates a store's own heads, which protect objects from garbage collection, to match the signed heads.
 
 use std::collections::{BTreeSet, HashSet};
 

@@ -42,9 +42,9 @@ pub struct Upgrade {
 pub struct NewBuild {
     /// The build that it replaces.
     pub old: ObjectId,
-    /// The new one.
+    /// The new build.
     pub release: Release,
-    /// Its image for Secure Boot and the hash of the certificate, unless those are recorded already.
+    /// The new build's image for Secure Boot and the hash of the certificate, unless those are recorded already.
     pub signed: Option<(SignedImage, Option<Hash>)>,
     /// Whether machines can install the old build on their disks.
     pub is_for_disks: bool,

@@ -1,4 +1,4 @@
-//! Describes a store and its node for the [plan](super::plan).
+//! The inputs of the [plan](super::plan) that decides what a store fetches, keeps and deletes.
 
 use fabric::id::{BlobId, ObjectId};
 use fabric::store::MAX_BLOBS;
@@ -6,30 +6,30 @@ use fabric::trust::{Arch, Release};
 
 use super::Plan;
 
-/// Spare releases leave the store's size divided by this number free, so that the machine can offer room as a keeper.
+/// Spare releases leave `1 / FREE_PART` of the store free, so that the machine has space for replicas.
 const FREE_PART: u64 = 4;
 /// Spare releases also leave room for the blobs of new versions.
-pub(super) const MOST_BLOBS: usize = MAX_BLOBS * 3 / 4;
+pub(super) const BLOB_THRESHOLD: usize = MAX_BLOBS * 3 / 4;
 /// Versions that differ only in their kernel arguments share all blobs, but each takes one of the store's heads.
-pub(super) const MOST_SPARE: usize = 256;
+pub(super) const MAX_SPARE: usize = 256;
 
-/// All that decides what a store keeps.
+/// The input that decides what a store keeps.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct StoreFacts {
-    /// Whose store it is.
+    /// Who uses the store.
     pub role: Role,
     /// What the node runs; `None` until it knows that, and for a command.
     pub own: Option<Own>,
     /// The root that this machine boots next.
     pub staged: Option<BlobId>,
-    /// The releases to judge, each once. On a disk, those in use tell which others are spare.
+    /// The releases to decide about, each once. On a disk, those in use determine which others are spare.
     pub releases: Vec<ReleaseFacts>,
-    /// The roots to judge, each once.
+    /// The roots to decide about, each once.
     pub roots: Vec<RootFacts>,
 }
 
 impl StoreFacts {
-    /// Returns facts that list nothing to judge.
+    /// Returns facts without releases and roots.
     #[must_use]
     pub fn new(role: Role, own: Option<Own>) -> Self {
         Self { role, own, staged: None, releases: Vec::new(), roots: Vec::new() }
@@ -49,20 +49,20 @@ impl StoreFacts {
     }
 }
 
-/// Whose store it is.
+/// Who uses the store.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Role {
-    /// A node has it in memory.
+    /// A node keeps the store in memory.
     Memory,
-    /// A machine has it on a disk.
+    /// A machine keeps the store on a disk.
     Disk(Room),
     /// The node on an operator's computer follows what other operators sign.
     Operator,
-    /// An operator's command changes it.
+    /// An operator's command changes the store.
     Command,
 }
 
-/// The room on a machine's disk.
+/// The space on a machine's disk.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub struct Room {
     /// The bytes that the store may have.
@@ -81,7 +81,7 @@ impl Room {
     /// Whether the store, with this number of `spare` releases, is near one of its limits.
     pub(super) fn is_short(self, spare: usize) -> bool {
         let needed = self.missing.saturating_add(self.total / FREE_PART);
-        self.available < needed || spare > MOST_SPARE || self.blobs > MOST_BLOBS
+        self.available < needed || spare > MAX_SPARE || self.blobs > BLOB_THRESHOLD
     }
 }
 
@@ -97,24 +97,24 @@ pub struct Own {
 /// What is known of a release.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct ReleaseFacts {
-    /// Its id.
+    /// The release's id.
     pub id: ObjectId,
-    /// Whether machines boot it, or still download it.
+    /// Whether machines boot the release, or still download it.
     pub is_used: bool,
-    /// What the signed heads say of it.
+    /// What the signed heads say of the release.
     pub standing: Standing,
-    /// Its place among the versions of its image. Without that, the release is never spare.
+    /// The release's place among the versions of its image. Without that, the release is never spare.
     pub build: Option<Build>,
 }
 
 /// What the signed heads say of a release.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Standing {
-    /// A head names it.
+    /// A head names the release.
     Signed,
-    /// No head names it, and an operator has withdrawn the head of its version.
+    /// No head names the release, and an operator has withdrawn the head of its version.
     Removed,
-    /// No head names it, and no more is known.
+    /// No head names the release, and no more is known.
     Unsigned,
 }
 
@@ -125,7 +125,7 @@ pub struct Build {
     pub image: String,
     /// The architecture.
     pub arch: Arch,
-    /// A later build has a higher one.
+    /// The order of the builds: a later build has a higher generation.
     pub generation: u64,
 }
 
@@ -140,19 +140,19 @@ impl Build {
 /// What is known of a root.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct RootFacts {
-    /// Its id.
+    /// The id of the root's blob.
     pub blob: BlobId,
     /// This node's duty; `None` if the root has gone out of use since this node began to download it.
     pub duty: Option<Duty>,
     /// How much of the root the store has.
     pub stored: Amount,
-    /// Whether the root has the files of a foreign image.
+    /// Whether the root has the files of a third-party image.
     pub is_foreign: bool,
-    /// Whether the node has the boot blobs of one of its releases.
+    /// Whether the node has the boot blobs of one of the root's releases.
     pub has_boot_blobs: bool,
-    /// Whether other nodes may be able to send what the store lacks of it.
+    /// Whether other nodes may be able to send what the store lacks of the root.
     pub has_source: bool,
-    /// Whether another node says that it has all of it.
+    /// Whether another node reports that it has the whole root.
     pub is_elsewhere: bool,
 }
 

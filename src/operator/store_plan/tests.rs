@@ -6,7 +6,7 @@ use proptest::sample::select;
 use super::Amount::{Nothing, Part, Whole};
 use super::Standing::{Removed, Signed, Unsigned};
 use super::StoreDecision::{Delete, Fetch, Keep, Spare};
-use super::facts::{MOST_BLOBS, MOST_SPARE};
+use super::facts::{BLOB_THRESHOLD, MAX_SPARE};
 use super::*;
 
 const ROOMY: Room = Room { total: 100, available: 25, missing: 0, blobs: 0, is_collected: false };
@@ -98,9 +98,9 @@ fn a_disk_collects_garbage_before_it_deletes_for_a_download() {
 
 #[test]
 fn a_disk_limits_its_spare_releases_and_blobs() {
-    let mut many = store(Role::Disk(ROOMY), 1..=MOST_SPARE as u64 + 1);
+    let mut many = store(Role::Disk(ROOMY), 1..=MAX_SPARE as u64 + 1);
     assert_eq!(settle(&mut many, 0), [[id(1)]]);
-    let mut crowded = store(Role::Disk(Room { blobs: MOST_BLOBS + 1, ..ROOMY }), [1, 2]);
+    let mut crowded = store(Role::Disk(Room { blobs: BLOB_THRESHOLD + 1, ..ROOMY }), [1, 2]);
     assert_eq!(settle(&mut crowded, 0), [[id(1)]]);
 }
 
@@ -192,12 +192,12 @@ proptest! {
     #[test]
     fn no_plan_deletes_what_is_read(facts in any_store(), bytes in 0..20u64) {
         let deleted = settle(&mut facts.clone(), bytes).concat();
-        for release in facts.releases.iter().filter(|it| deleted.contains(&it.id)) {
+        for release in facts.releases.iter().filter(|release| deleted.contains(&release.id)) {
             prop_assert!(!release.is_used);
             prop_assert!(facts.own.map_or(facts.role == Role::Command, |own| own.release != release.id));
         }
         let plan = plan(&facts);
-        for root in facts.roots.iter().filter(|it| deletes_root(&plan, it.blob)) {
+        for root in facts.roots.iter().filter(|root| deletes_root(&plan, root.blob)) {
             prop_assert!(facts.own.is_some_and(|own| own.root != root.blob));
             prop_assert_ne!(facts.staged, Some(root.blob));
         }
@@ -206,18 +206,18 @@ proptest! {
     #[test]
     fn no_plan_deletes_a_last_copy(facts in any_store(), bytes in 0..20u64) {
         let plan = plan(&facts);
-        for root in facts.roots.iter().filter(|it| it.duty.is_some() && deletes_root(&plan, it.blob)) {
+        for root in facts.roots.iter().filter(|root| root.duty.is_some() && deletes_root(&plan, root.blob)) {
             prop_assert!(root.is_elsewhere);
             prop_assert!(root.stored != Whole || root.duty == Some(Duty::Free));
         }
         // A signed release on a disk may have no other copy. It goes only for a newer one that stays.
         let mut left = facts.clone();
         let deleted = settle(&mut left, bytes).concat();
-        for release in facts.releases.iter().filter(|it| it.standing == Signed && deleted.contains(&it.id)) {
+        for release in facts.releases.iter().filter(|release| release.standing == Signed && deleted.contains(&release.id)) {
             let replaces = |new: &Build| {
                 release.build.as_ref().is_some_and(|old| old.image == new.image && old.generation < new.generation)
             };
-            let is_replaced = left.releases.iter().filter_map(|it| it.build.as_ref()).any(replaces);
+            let is_replaced = left.releases.iter().filter_map(|other| other.build.as_ref()).any(replaces);
             prop_assert!(facts.role == Role::Memory || matches!(facts.role, Role::Disk(_)) && is_replaced);
         }
     }

@@ -89,7 +89,7 @@ pub trait Lookups {
     /// Returns what the node sees of members; nothing without a node.
     fn presence(&self) -> anyhow::Result<MemberPresence>;
 
-    /// Returns what machines said about their keys when they were admitted.
+    /// Returns what machines reported about their keys when they were admitted.
     fn remembered_identities(&self) -> anyhow::Result<BTreeMap<NodeId, Identity>>;
 
     /// Returns what `waiting` machines say about their keys.

@@ -12,13 +12,13 @@ use crate::names::Names;
 /// A running node.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Node {
-    /// Its name.
+    /// The node's name.
     pub name: String,
-    /// The edition of its program.
+    /// The edition of the node's program.
     pub edition: u32,
-    /// Its IPv4 address. Without IPv4, the number from which its IPv6 address follows.
+    /// The node's IPv4 address. Without IPv4, the number from which its IPv6 address follows.
     pub address: Option<Ipv4Addr>,
-    /// Its IPv6 address.
+    /// The node's IPv6 address.
     pub ipv6: Option<Ipv6Addr>,
     /// Whether it has no IPv4.
     pub is_ipv6_only: bool,
@@ -40,13 +40,13 @@ pub enum Addressing {
 /// The node on this computer, with its peers.
 #[derive(Debug, Clone)]
 pub struct LocalNode {
-    /// Its id.
+    /// The node's id.
     pub id: NodeId,
-    /// Its MAC address.
+    /// The node's MAC address.
     pub mac: Option<Mac>,
     /// The node itself.
     pub own: Node,
-    /// Its peers.
+    /// The node's peers.
     pub peers: Vec<Node>,
     /// What its DHCP service gives.
     pub addressing: Addressing,

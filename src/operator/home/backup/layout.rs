@@ -16,7 +16,7 @@ const CHUNKS: u32 = 32;
 #[derive(Debug, PartialEq, Eq)]
 pub(super) struct Piece {
     pub(super) run: Run,
-    /// Its bytes in the blob.
+    /// The byte range of the chunks in the blob.
     pub(super) range: Range<u64>,
     /// Where an earlier piece has the same bytes; `None` if the file stores them here.
     pub(super) earlier: Option<(BlobId, Range<u64>)>,

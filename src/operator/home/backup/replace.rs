@@ -39,7 +39,7 @@ impl Snapshot {
             .keys
             .iter()
             .filter(|(name, hash)| loses_key(new, name, hash))
-            .map(|it| it.0.as_str())
+            .map(|(name, _)| name.as_str())
             .collect();
         ensure!(keys.is_empty(), "it holds {}, which the new backup would lack", keys.join(", "));
         let has = |item: Item| match item {

@@ -16,7 +16,7 @@ use crate::outlook::{Outlook, architectures};
 use crate::plan::known::{Since, accept_running};
 use crate::plan::participants::{Absence, Participants};
 use crate::plan::rollouts::{NEEDS_NODE, Note};
-use crate::plan::rules::{self, GroupRules, Typed};
+use crate::plan::rules::{self, GroupRules, RuleOptions};
 use crate::plan::{
     CommitAction, Decided, Harm, Outcome, Plan, Planner, Question, Refused, owners, require_contact, restart,
     waves,
@@ -32,7 +32,7 @@ const ALL_OFF: &str = ". If all machines of the group are off, add --all-off";
 /// A new rollout.
 #[derive(Debug)]
 pub struct Started {
-    /// Its group.
+    /// The rollout's group.
     pub group: String,
     /// The rollout.
     pub rollout: Rollout,
@@ -70,7 +70,7 @@ pub(in crate::plan) fn start(planner: &mut Planner<'_>, request: &StartRollout) 
     planner.note_all(participants.notes(Some(&rollout)));
     planner.note_all(warnings);
     let Pace { soak, max_down, .. } = request.pace;
-    let typed = Typed { commands: &request.turn.commands, soak, max_down, allowed: &request.allowed };
+    let typed = RuleOptions { commands: &request.turn.commands, soak, max_down, allowed: &request.allowed };
     let rules = rules::apply(planner, &mut rollout, &typed, &participants.macs())?;
     let allows_all = rollout.limits.is_empty() && rollout.max_down as usize >= machines.len();
     if allows_all && machines.len() > 1 && rollout.action != Action::Finished {
@@ -93,7 +93,7 @@ pub(in crate::plan) fn start(planner: &mut Planner<'_>, request: &StartRollout) 
         owners::refuse(planner, &plan)?;
     }
     let plan = if request.is_dry_run {
-        plan.under(CommitAction::Nothing)
+        plan.with_commit_action(CommitAction::Nothing)
     } else {
         plan.asking([Question::StartRollout])
     };

@@ -33,7 +33,7 @@ pub enum Note {
     #[display("Note: these machines get their encrypted files when you admit them: {_0}")]
     NotAdmitted(Names),
     #[display("Warning: {_0} {_1}")]
-    NoReaders(Lack, Names),
+    NoReaders(SkipReason, Names),
     #[display(
         "Warning: your key cannot read {_0}, so its readers stay as they were. Ask an earlier operator to run \
          `bootfabric config set` again, or replace it with the unencrypted file"
@@ -50,7 +50,7 @@ pub enum Note {
 /// Why machines will not get their encrypted files.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Display)]
 #[expect(missing_docs, reason = "the text of each reason describes it")]
-pub enum Lack {
+pub enum SkipReason {
     #[display("all members know the keys of the list, so nothing is encrypted for")]
     OwnKey,
     #[display(
@@ -190,7 +190,9 @@ pub fn check_exposure(
         next.files.iter().partition(|(name, _)| readers.contains_key(*name));
     let secrets = active.iter().chain(&proposed).chain(own).filter(|(name, _)| access.allows(name));
     let secrets: HashMap<_, _> = secrets.map(|(name, content)| (content, name)).collect();
-    for (name, content) in shared.into_iter().filter(|(_, it)| !it.is_empty() && !Encrypted::is_marked(it)) {
+    for (name, content) in
+        shared.into_iter().filter(|(_, content)| !content.is_empty() && !Encrypted::is_marked(content))
+    {
         if let Some(secret) = secrets.get(content) {
             bail!(
                 "all members would get {name}, which has the content of the encrypted file {secret}: name it in \
@@ -270,15 +272,15 @@ impl<'a> Keys<'a> {
 
     /// Names those of the `machines` that will not get their files.
     fn lacks(&self, machines: &BTreeSet<&str>) -> Vec<Note> {
-        let mut by_lack = BTreeMap::<Lack, Vec<&str>>::new();
+        let mut by_lack = BTreeMap::<SkipReason, Vec<&str>>::new();
         let mut not_admitted = Vec::new();
         for &machine in machines {
             match (self.member(machine), self.of(machine)) {
                 (None, _) if self.member(&list::member_name(machine)).is_some() => {
-                    by_lack.entry(Lack::OwnKey).or_default().push(machine);
+                    by_lack.entry(SkipReason::OwnKey).or_default().push(machine);
                 }
                 (None, _) => not_admitted.push(machine),
-                (_, None) => by_lack.entry(Lack::PublishedKey).or_default().push(machine),
+                (_, None) => by_lack.entry(SkipReason::PublishedKey).or_default().push(machine),
                 _ => {}
             }
         }

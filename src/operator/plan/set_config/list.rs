@@ -15,15 +15,15 @@ const MAX_NAMED: usize = 20;
 #[display("{fact}: {}", first_of(machines))]
 pub struct Note {
     /// What holds for the machines.
-    pub fact: Fact,
-    /// Their names.
+    pub fact: NoteKind,
+    /// The names of the machines.
     pub machines: Vec<String>,
 }
 
 /// What the list does to machines.
 #[derive(Debug, Clone, Copy, Display)]
 #[expect(missing_docs, reason = "the text of each fact describes it")]
-pub enum Fact {
+pub enum NoteKind {
     #[display("Note: the list admits only machines with `mac` and `uuid`, and not these")]
     NotIdentified,
     #[display("Note: these machines stay revoked until you admit them")]
@@ -45,7 +45,7 @@ fn first_of(machines: &[String]) -> String {
     }
 }
 
-fn note<'a>(planner: &mut Planner<'_>, fact: Fact, machines: impl IntoIterator<Item = &'a str>) {
+fn note<'a>(planner: &mut Planner<'_>, fact: NoteKind, machines: impl IntoIterator<Item = &'a str>) {
     let machines: Vec<String> = machines.into_iter().map(str::to_owned).collect();
     if !machines.is_empty() {
         planner.note(Note { fact, machines });
@@ -63,21 +63,21 @@ pub(super) fn describe(
         let listed = list::machines(next);
         let names = next.names_in_order().into_iter();
         let (listed, others): (Vec<_>, Vec<_>) = names.partition(|name| listed.contains(name));
-        note(planner, Fact::NotIdentified, others);
-        note(planner, Fact::StayRevoked, listed.into_iter().filter(|name| list::is_revoked(heads, name)));
-        note(planner, Fact::Guessable, list::guessable(next));
+        note(planner, NoteKind::NotIdentified, others);
+        note(planner, NoteKind::StayRevoked, listed.into_iter().filter(|name| list::is_revoked(heads, name)));
+        note(planner, NoteKind::Guessable, list::guessable(next));
     }
     if !changes.is_empty() {
         let members = || changes.iter().filter_map(Head::membership);
         let admitted = members().filter(|(_, node)| node.is_some());
-        note(planner, Fact::Admitted, admitted.map(|(member, _)| list::machine_name(member)));
+        note(planner, NoteKind::Admitted, admitted.map(|(member, _)| list::machine_name(member)));
         let presence = planner.view.lookups.presence()?;
         let holder = |member: &str| heads.get(&Head::member(member))?.head.membership()?.1;
         let losers = members().filter_map(|(member, _)| Some((list::machine_name(member), holder(member)?)));
         let (running, offline): (Vec<_>, Vec<_>) =
             losers.partition(|(_, node)| presence.online.contains(node));
-        note(planner, Fact::Withdrawn, offline.into_iter().map(|(name, _)| name));
-        note(planner, Fact::Disconnected, running.into_iter().map(|(name, _)| name));
+        note(planner, NoteKind::Withdrawn, offline.into_iter().map(|(name, _)| name));
+        note(planner, NoteKind::Disconnected, running.into_iter().map(|(name, _)| name));
     }
     Ok(())
 }

@@ -16,7 +16,7 @@ use crate::loaded::LoadedConfig;
 use crate::machines::Machine;
 use crate::plan::configure::Signed;
 use crate::plan::rollouts::{NEEDS_NODE, select, sign};
-use crate::plan::rules::{GroupRules, Typed};
+use crate::plan::rules::{GroupRules, RuleOptions};
 use crate::plan::set_config::Options;
 use crate::plan::{Harm, Names, Plan, Planner, Question, Refused, reboot, restart, waves};
 use crate::policy::Forbidden;
@@ -62,13 +62,13 @@ const LEAVING: &str = "an order, a foreign image or the local disk decides the n
 /// The waves that a plan signs.
 #[derive(Debug)]
 pub struct InWaves {
-    /// Their rollout.
+    /// The rollout of the waves.
     pub rollout: Rollout,
     /// The machines that take turns, in their order.
     pub machines: Vec<String>,
-    /// Their rules; empty for a way back, which keeps those of the waves.
+    /// The machines' rules; empty for a rollback, which keeps those of the waves.
     pub rules: Vec<GroupRules>,
-    /// What the command does once they are signed.
+    /// What the command does once the waves are signed.
     pub sequel: AfterSigning,
 }
 
@@ -77,9 +77,9 @@ pub struct InWaves {
 pub enum AfterSigning {
     /// Nothing: all machines change at once.
     Done,
-    /// It ends, and the waves continue.
+    /// The command ends, and the waves continue.
     Leave,
-    /// It waits until they are done, and finishes them with these harms allowed.
+    /// The command waits until the waves are done, and finishes them with these harms allowed.
     Follow(Vec<Harm>),
 }
 
@@ -125,7 +125,7 @@ pub(super) fn start(
         rollout.undisturbed = undisturbed(planner, &chosen, [now, next])?;
     }
     let request::Pace { wave, max_down, soak, .. } = wanted.pace;
-    let typed = Typed { commands: &wanted.turn.commands, soak, max_down, allowed: &options.allowed };
+    let typed = RuleOptions { commands: &wanted.turn.commands, soak, max_down, allowed: &options.allowed };
     let (plan, rollout, rules) =
         waves::start(planner, signed, waves::Request { machines: &chosen, rollout, wave, typed })?;
     note_lost_commands(planner, &rollout);

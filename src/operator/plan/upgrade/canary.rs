@@ -29,7 +29,7 @@ const PINNED: &str = "@upgrade";
 
 /// Where the rollout of a trial stands among the others.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(super) struct Place {
+pub(super) struct RolloutSlot {
     pub(super) scope: Scope,
     number: u32,
     image: String,
@@ -41,7 +41,7 @@ pub(super) struct Place {
 /// Machines that reboot in one rollout.
 #[derive(Debug)]
 pub(super) struct Trial<'a> {
-    pub(super) place: Place,
+    pub(super) place: RolloutSlot,
     pub(super) machines: Vec<Running<'a>>,
 }
 
@@ -121,7 +121,7 @@ fn named_canaries(
     view: &View<'_>,
     request: &Upgrade,
     concerned: &[Running<'_>],
-    able: &[(Place, Running<'_>)],
+    able: &[(RolloutSlot, Running<'_>)],
 ) -> anyhow::Result<BTreeSet<String>> {
     let Some(range) = &request.canaries else { return Ok(BTreeSet::new()) };
     let named = BTreeSet::from_iter(view.select(range, view.machines.iter())?);
@@ -162,7 +162,7 @@ fn place(
     chooser: &Chooser<'_>,
     running: &Running<'_>,
     switch: &Switch,
-) -> Option<Place> {
+) -> Option<RolloutSlot> {
     let node = view.node.as_ref()?;
     let machine = running.machine;
     let name = Some(machine.name.as_str());
@@ -170,7 +170,7 @@ fn place(
     if boot.release != Some(switch.old) || machine.order.is_some() || machine.mac == node.mac {
         return None;
     }
-    let place = |group: &str, number| Place {
+    let place = |group: &str, number| RolloutSlot {
         scope: Scope::Group(group.to_owned()),
         number,
         image: switch.release.name.clone(),
@@ -194,7 +194,7 @@ fn place(
         (Reason::Pinned, _)
             if choices.configuration.lists(&machine.name) && node.older_than(HANDS_OVER).is_none() =>
         {
-            Some(Place { pinned: machine.name.clone(), ..place(PINNED, 0) })
+            Some(RolloutSlot { pinned: machine.name.clone(), ..place(PINNED, 0) })
         }
         _ => None,
     }
@@ -204,7 +204,7 @@ impl Trial<'_> {
     /// Returns its rollout.
     pub(super) fn rollout(&self, planner: &mut Planner<'_>, request: &Upgrade) -> anyhow::Result<Rollout> {
         let view = planner.view;
-        let Place { scope, number, image, version, pinned } = &self.place;
+        let RolloutSlot { scope, number, image, version, pinned } = &self.place;
         let before = without_trials(view)?;
         let displaced = before.rollouts.iter().find(|(other, _)| other == scope);
         let displaced = displaced.map(|(_, rollout)| rollout.encode()).transpose()?.unwrap_or_default();

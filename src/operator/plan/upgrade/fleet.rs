@@ -31,13 +31,13 @@ pub(super) struct Running<'a> {
 /// The machines of an upgrade.
 #[derive(Debug, Default)]
 pub(super) struct Fleet<'a> {
-    /// All that run, in the order of their turns.
+    /// All machines that run, in the order of their turns.
     pub(super) running: Vec<Running<'a>>,
-    /// Those of them that need a turn, and get one.
+    /// The running machines that need a turn, and get one.
     pub(super) outdated: Vec<Running<'a>>,
-    /// Those that need one, and that the command has passed.
+    /// The machines that need a turn, and that the command has passed.
     behind: Vec<&'a Machine>,
-    /// Those that can take none, by reason.
+    /// The machines that cannot take a turn, by reason.
     left_out: BTreeMap<&'static str, Vec<&'a Machine>>,
 }
 
@@ -85,8 +85,10 @@ impl<'a> Fleet<'a> {
     pub(super) fn describe(&self, switches: &[Switch], trials: &[Trial<'_>]) -> Upgrading {
         let rebooted: HashSet<rollout::Mac> =
             trials.iter().flat_map(|trial| &trial.machines).map(|running| running.mac).collect();
-        let named = |is_meant: &dyn Fn(&Running<'_>) -> bool| {
-            Names::of(self.outdated.iter().filter(|running| is_meant(running)).map(|running| running.machine))
+        let named = |is_selected: &dyn Fn(&Running<'_>) -> bool| {
+            Names::of(
+                self.outdated.iter().filter(|running| is_selected(running)).map(|running| running.machine),
+            )
         };
         let versions: BTreeSet<String> = switches.iter().map(Switch::label).collect();
         Upgrading {

@@ -1,4 +1,4 @@
-//! The last rollout of an upgrade, in which nodes hand over to the program of their version, and its way back.
+//! The last rollout of an upgrade, in which nodes hand over to the program of their version, and its rollback.
 
 use std::collections::BTreeSet;
 
@@ -12,7 +12,7 @@ use rollout::{Action, ProgramStage, Rollout, Scope};
 use super::fleet::{Fleet, Running};
 use super::switch::{self, Drafts};
 use crate::plan::rollouts::{Changed, Step};
-use crate::plan::rules::{self, Typed};
+use crate::plan::rules::{self, RuleOptions};
 use crate::plan::{Decided, Harm, Outcome, Planner, Question, require_contact};
 use crate::publish::{Draft, Signer};
 use crate::request::{Upgrade, with_own_health};
@@ -29,7 +29,7 @@ pub(super) fn start(
     let health = request.turn.commands.health.clone();
     let program = Some(ProgramStage::Handover { is_back: false, reboots_all: false, health });
     let mut rollout = list(planner, Rollout { program, ..request.turn.rollout() }, request.max_down, fleet)?;
-    rules::apply(planner, &mut rollout, &Typed { soak: Some(0), ..request.typed() }, &BTreeSet::new())?;
+    rules::apply(planner, &mut rollout, &RuleOptions { soak: Some(0), ..request.typed() }, &BTreeSet::new())?;
     add(signer, &rollout, fleet, drafts)?;
     Ok((!rollout.machines.is_empty()).then_some(rollout))
 }

@@ -1,4 +1,4 @@
-//! The heads that give a version another build, and that let each decision about the old build name the new one.
+//! Drafts the heads that switch a version to another build, and that point each reference to the old build at the new one.
 
 use std::collections::{BTreeMap, HashMap};
 

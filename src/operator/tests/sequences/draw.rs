@@ -1,4 +1,4 @@
-//! Draws the beginning of a sequence, and its steps. Steps come in episodes, so that a short sequence reaches much.
+//! Generates a random initial state and random steps. Steps come in episodes, so that a short sequence covers much.
 
 use std::rc::Rc;
 

@@ -31,11 +31,11 @@ pub enum Power {
 /// What the signer of a command can know about a machine.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Standing {
-    /// It runs or boots, or may do so.
+    /// The machine runs or boots, or may do so.
     Active,
-    /// It does not answer, and has no mark.
+    /// The machine does not answer, and has no mark.
     Silent,
-    /// It is in repair, or off on purpose.
+    /// The machine is in repair, or off on purpose.
     Marked,
 }
 
@@ -43,9 +43,9 @@ pub enum Standing {
 pub struct Host {
     pub name: &'static str,
     pub power: Power,
-    /// What it runs, or ran last.
+    /// What the machine runs, or ran last.
     pub system: Option<System>,
-    /// Its key, unless it has a voucher.
+    /// The machine's key, unless it has a voucher.
     pub key: Option<NodeId>,
     /// Whether it has not booted since a power failure erased all that nodes knew.
     is_forgotten: bool,
@@ -233,8 +233,8 @@ pub fn machines(hosts: &[Host], table: &Table, sight: ClusterView) -> Vec<Machin
 
 /// Returns what a computer with `table` knows of the network. The site stops its server while the files take over.
 pub fn network(hosts: &[Host], table: &Table, sight: ClusterView, has_site_server: bool) -> Network {
-    let names = |is_meant: &dyn Fn(&Host) -> bool| {
-        hosts.iter().filter(|host| is_meant(host)).map(|host| host.name).collect()
+    let names = |is_selected: &dyn Fn(&Host) -> bool| {
+        hosts.iter().filter(|host| is_selected(host)).map(|host| host.name).collect()
     };
     Network {
         has_server: has_site_server && sight != ClusterView::NoNode && table.files.dhcp != Some(Dhcp::Fabric),

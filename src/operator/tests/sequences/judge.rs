@@ -20,7 +20,7 @@ use crate::table::{Shared, Table};
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Fault {
     DhcpStopped,
-    /// Nodes answer no strangers, and it is one.
+    /// The machine is unlisted, and nodes answer only listed machines.
     Unanswered,
     /// The pool has fewer addresses than there are machines.
     NoAddress,
@@ -32,7 +32,7 @@ pub enum Fault {
     Replaced(String),
     /// This build lacks the program that its kernel arguments name.
     NoInit(ObjectId, Init),
-    /// It reads the files of a version that is removed.
+    /// The machine reads the files of a version that is removed.
     Stranded,
 }
 
@@ -60,9 +60,9 @@ pub struct Answer {
     pub releases: Vec<ObjectId>,
     /// Whether it has no build to boot before its turn, even if it has one for afterwards.
     pub lacks_first_build: bool,
-    /// The build to which `rollout back` would return it after `finish`.
+    /// The build to which `rollout back` would return the machine after `finish`.
     pub way_back: Option<ObjectId>,
-    /// Its key by the list.
+    /// The machine's key by the list.
     pub key: Option<NodeId>,
 }
 

@@ -142,7 +142,7 @@ impl Proposed {
 /// Describes all that the other machines get, and an unlisted one.
 fn others(configuration: &Arc<Configuration>) -> String {
     let mut dhcp = configuration.dhcp([10, 77, 0, 1].into(), ClientKey::ethernet([2; 6]));
-    dhcp.reservations.retain(|it| it.name.as_deref() != Some("a1"));
+    dhcp.reservations.retain(|reservation| reservation.name.as_deref() != Some("a1"));
     let mut readers = configuration.readers();
     readers.retain(|_, machines| machines.contains("b1"));
     // The order of a hash table differs each time.

@@ -64,7 +64,7 @@ pub enum Command {
         version: String,
         for_all: bool,
     },
-    /// It has `--force` if the step allows unbootable machines.
+    /// Removes a version, with `--force` if the step allows unbootable machines.
     Remove(String),
     Start {
         version: String,

@@ -1,4 +1,4 @@
-//! The signed data of one computer, and the store that all computers share. So only heads can be missing.
+//! The signed heads of one computer, and the object store. All computers share that store, so only heads can be missing.
 
 use std::borrow::Cow;
 use std::cell::{Cell, RefCell};
@@ -65,7 +65,11 @@ impl Table {
             heads: Cow::Borrowed(self.heads()),
             settings: self.settings.clone(),
             configuration: self.configuration.clone(),
-            rollouts: self.rollouts.iter().map(|(group, it)| (group.as_str().into(), it.clone())).collect(),
+            rollouts: self
+                .rollouts
+                .iter()
+                .map(|(group, rollout)| (group.as_str().into(), rollout.clone()))
+                .collect(),
         }
     }
 
@@ -205,7 +209,8 @@ impl Shared {
         let settings = signed.statement.clone();
         let configuration = self.read(&self.signed_files(&settings), &settings);
         let files = self.files_of(&settings);
-        let rollouts = fabric.rollouts().into_iter().map(|(scope, it)| (scope.into(), it)).collect();
+        let rollouts =
+            fabric.rollouts().into_iter().map(|(scope, rollout)| (scope.into(), rollout)).collect();
         Rc::new(Table { rollouts, fabric, settings, signed, files, configuration })
     }
 

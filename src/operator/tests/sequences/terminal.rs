@@ -39,16 +39,16 @@ pub struct Terminal<'a> {
 /// A command that has succeeded. No computer has its table yet.
 pub struct Done {
     pub after: Rc<Table>,
-    /// Its warnings.
+    /// The command's warnings.
     pub effects: Vec<Effect>,
     pub outcome: Outcome,
-    /// What it has signed.
+    /// What the command has signed.
     pub publication: Publication,
 }
 
 impl Done {
     /// Returns the `typed` command with the group that the product has chosen for it.
-    pub fn meant(&self, typed: &Command) -> Command {
+    pub fn resolved(&self, typed: &Command) -> Command {
         match (typed, &self.outcome) {
             (Command::PlainBack, Outcome::Changed(changed)) => Command::Back(changed[0].scope.to_string()),
             _ => typed.clone(),

@@ -35,7 +35,7 @@ struct Site {
     reports: Reports,
     /// The machines that have been down for a day.
     hung: BTreeSet<Mac>,
-    /// Those of them that somebody has marked as in repair. The limit does not count them.
+    /// The hung machines that somebody has marked as in repair. The limit does not count them.
     written_off: BTreeSet<Mac>,
     /// The ids of the proposer's rollouts.
     proposed: BTreeSet<u32>,

@@ -283,14 +283,14 @@ impl World {
             self.computers[who].receive(&after);
         }
         // The command line sends these requests by itself.
-        let sequel = match outcome {
+        let follow_up = match outcome {
             Outcome::Added { .. } if Retention::is_set(after.heads()) => Command::Retire,
             Outcome::Ordered(ordered) => Command::Leave(ordered.machines),
             Outcome::Cancelled(machines) => Command::Rejoin(machines),
             Outcome::Revoked(revoked) => Command::RecordRevoked(revoked.nodes),
             _ => return Ok(true),
         };
-        self.run(who, &sequel, &[])?;
+        self.run(who, &follow_up, &[])?;
         Ok(true)
     }
 
@@ -333,9 +333,9 @@ impl World {
     fn check_success(&mut self, terminal: &Terminal<'_>, signing: &Signing<'_>, done: &Done) -> RuleResult {
         let Signing { shared, before, command: typed, allowed, .. } = *signing;
         let after = &done.after;
-        let command = &done.meant(typed);
+        let command = &done.resolved(typed);
         if let (Command::PlainBack, Command::Back(group)) = (typed, command) {
-            corrections::check_meant(before, group)?;
+            corrections::check_chosen_group(before, group)?;
         }
         let signing = Signing { command, ..*signing };
         signing.check_success(after, &done.effects, &mut self.reached)?;
@@ -372,7 +372,7 @@ impl World {
         }
         // Another reason may refuse it too.
         let Ok(done) = terminal.run(command, Harm::ALL) else { return Ok(()) };
-        let command = &done.meant(command);
+        let command = &done.resolved(command);
         Signing { command, ..*signing }.check_refusal(&done.after, &mut self.reached)?;
         self.memory(terminal.who).check(terminal.shared, &done.after, command).map(drop)
     }

@@ -11,7 +11,7 @@ use crate::table::Table;
 use crate::terminal::Terminal;
 
 /// Checks that `rollout back` without `--group` could mean the rollout of `group`.
-pub fn check_meant(before: &Table, group: &str) -> RuleResult {
+pub fn check_chosen_group(before: &Table, group: &str) -> RuleResult {
     let rollout = before.rollout(group).unwrap();
     let has_later_waves = before.rollout(CONFIG).is_some_and(|waves| waves.number > rollout.number);
     Rule::WayBackIsLatest.require(rollout.action != Action::Finished || !has_later_waves, || {

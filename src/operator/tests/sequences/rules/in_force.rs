@@ -1,4 +1,4 @@
-//! The rule that a decision about the configuration is what machines have, or is named in a conflict.
+//! The rule that each signed change of the configuration either is in force on the machines, or is listed in a conflict.
 
 use std::collections::BTreeMap;
 

@@ -165,8 +165,8 @@ pub fn check_meeting(world: &mut World, common: &Table, sides: [&Table; 2]) -> R
 pub fn check_up(world: &mut World) -> RuleResult {
     let table = &world.cluster;
     let ask = |name: &str| judge::ask(&world.shared, table, name, None);
-    let strangers = (!table.files.refuses_strangers).then_some("stranger");
-    let answers: Vec<_> = table.files.machines.iter().copied().chain(strangers).map(ask).collect();
+    let unlisted = (!table.files.refuses_strangers).then_some("stranger");
+    let answers: Vec<_> = table.files.machines.iter().copied().chain(unlisted).map(ask).collect();
     let booted: Vec<_> = answers.iter().flat_map(|answer| &answer.releases).collect();
     let has_removal = table.heads().below("version/").any(|known| known.head.target.is_none());
     if booted.is_empty() || !has_removal {

@@ -1,4 +1,4 @@
-//! The rules for one command. They hold its signer to what that computer could know.
+//! The rules for one command. They judge its signer only by what that computer could know.
 
 use bootfabric_operator::marks::Kind;
 use bootfabric_operator::plan::{Effect, Harm};
@@ -211,7 +211,7 @@ impl Signing<'_> {
     fn check_losses(&self, after: &Table, reached: &mut Reached) -> RuleResult {
         for group in GROUPS.into_iter().chain([ALL]) {
             let files = &self.before.files;
-            // A stranger that runs is part of the fabric too.
+            // An unlisted machine that runs is part of the fabric too.
             let is_member = |host: &&Host| {
                 files.covers(group, host.name)
                     && (files.lists(host.name) || self.standing(host) == Standing::Active)
@@ -351,7 +351,7 @@ impl Signing<'_> {
         let release =
             self.before.versions().into_iter().find(|(own, _)| own == version).map(|(_, release)| release);
         let Some(release) = release else { return Ok(()) };
-        // Any computer on the network may be a stranger.
+        // Any computer on the network may boot as an unlisted machine.
         let names = self.hosts.iter().map(|host| host.name).chain(["stranger"]);
         let mut answers = names.map(|name| judge::ask(self.shared, self.before, name, None));
         if answers.any(|answer| answer.releases.contains(&release)) {

@@ -1,4 +1,4 @@
-//! The rule that the right files undo the wrong ones. Any files that were in force count as right.
+//! The rule that setting earlier files again undoes a wrong change. Any files that were once in force count as right.
 
 use std::collections::BTreeMap;
 
