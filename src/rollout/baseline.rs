@@ -12,7 +12,7 @@ const MAX_BROKEN: usize = 8;
 /// A part of a machine's configuration that does not work.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Part {
-    /// Its kind and its name, such as `mount /data`. All releases must spell it the same way.
+    /// The part's kind and name, such as `mount /data`. All releases must spell it the same way.
     pub name: String,
     /// Whether it has failed. Otherwise it is still starting.
     pub has_failed: bool,

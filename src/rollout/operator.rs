@@ -12,7 +12,7 @@ const HISTORY: usize = 16;
 /// A machine of the group that has the image.
 #[derive(Debug, Clone)]
 pub struct Participant {
-    /// Its MAC address.
+    /// The machine's MAC address.
     pub mac: Mac,
     /// The version that it runs, or ran last.
     pub version: String,
@@ -153,8 +153,8 @@ impl Situation<'_> {
             .iter()
             .filter(|machine| machine.is_online || are_all_off || is_awaited(machine))
             .collect();
-        listed.sort_by_key(|it| !it.is_online);
-        let machines: Vec<Mac> = listed.iter().map(|it| it.mac).collect();
+        listed.sort_by_key(|machine| !machine.is_online);
+        let machines: Vec<Mac> = listed.iter().map(|machine| machine.mac).collect();
         let rollout = self.renew(Rollout {
             number: self.next_number(),
             from: from.to_owned(),
@@ -199,8 +199,10 @@ impl Situation<'_> {
         let listed = || known.rollout.machines.iter().zip(&known.machines);
         let is_online: BTreeSet<Mac> = machines.iter().map(|machine| machine.mac).collect();
         let offline = || listed().filter(|(mac, machine)| !is_online.contains(*mac) && !machine.online);
-        let skipped: BTreeSet<Mac> = offline().filter(|(_, it)| it.skipped).map(|(mac, _)| *mac).collect();
-        back.machines = machines.iter().map(|it| it.mac).chain(offline().map(|(mac, _)| *mac)).collect();
+        let skipped: BTreeSet<Mac> =
+            offline().filter(|(_, machine)| machine.skipped).map(|(mac, _)| *mac).collect();
+        back.machines =
+            machines.iter().map(|machine| machine.mac).chain(offline().map(|(mac, _)| *mac)).collect();
         back.skipped = numbers(&back.machines, |mac| skipped.contains(mac));
         self.renew(back)
     }
@@ -289,9 +291,9 @@ impl Situation<'_> {
         newest.map_or_default(|known| known.rollout.abandoned.clone())
     }
 
-    fn newest(&self, is_meant: impl Fn(&Rollout) -> bool) -> Option<&RolloutStatus> {
+    fn newest(&self, is_selected: impl Fn(&Rollout) -> bool) -> Option<&RolloutStatus> {
         let applies = |known: &&RolloutStatus| {
-            (known.scope == *self.scope || known.scope.is_all()) && is_meant(&known.rollout)
+            (known.scope == *self.scope || known.scope.is_all()) && is_selected(&known.rollout)
         };
         self.rollouts.iter().filter(applies).max_by_key(|known| known.rollout.number)
     }
@@ -388,9 +390,9 @@ pub fn withdrawal(rollouts: &[RolloutStatus], known: &RolloutStatus, released: &
     Rollout { action: Action::Finished, ..situation.renew(rollout) }
 }
 
-/// Returns the indexes of the machines for which `is_meant` is true.
-fn numbers(machines: &[Mac], is_meant: impl Fn(&Mac) -> bool) -> BTreeSet<u32> {
-    (0..).zip(machines).filter(|(_, mac)| is_meant(mac)).map(|(number, _)| number).collect()
+/// Returns the indexes of the machines for which `is_selected` is true.
+fn numbers(machines: &[Mac], is_selected: impl Fn(&Mac) -> bool) -> BTreeSet<u32> {
+    (0..).zip(machines).filter(|(_, mac)| is_selected(mac)).map(|(number, _)| number).collect()
 }
 
 /// Whether a rollout is neither finished nor has proven its version.
@@ -426,7 +428,7 @@ pub enum RolloutChange {
     Resume,
     /// The others do not wait for the machine with this index, and it does not go down.
     Skip(u32),
-    /// The same because of an order to boot once, which [`Self::Rejoin`] can undo.
+    /// Skips the machine with this index because of a one-time boot, which [`Self::Rejoin`] can undo.
     SkipForOrder(u32),
     /// The machine takes part again, at the end of the list.
     Rejoin(Mac),

@@ -24,7 +24,7 @@ pub enum Kind {
     Config {
         /// The new settings.
         candidate: Candidate,
-        /// Their generation, and that of their base.
+        /// The generations of the new settings and of their base.
         generations: Generations,
         /// Whether machines give them up again.
         is_back: bool,
@@ -46,15 +46,15 @@ pub struct Rollout {
     pub id: u32,
     /// If several rollouts cover a machine, the highest number takes precedence.
     pub number: u32,
-    /// How often an operator has changed it.
+    /// How often an operator has changed the rollout.
     pub revision: u32,
-    /// Whether it continues.
+    /// Whether the rollout continues.
     pub action: Action,
     /// The image; empty if machines [keep their version](Self::keeps_version).
     pub image: String,
     /// The version that machines leave. Without an image it is only a label for people.
     pub from: String,
-    /// The same for the version that machines change to.
+    /// The version that machines change to. Without an image it is only a label for people.
     pub to: String,
     /// The machines in the order of their turns.
     pub machines: Vec<Mac>,
@@ -92,7 +92,7 @@ pub struct Rollout {
     pub ordered: BTreeSet<Mac>,
     /// How long a machine may take to drain, in seconds.
     pub drain_timeout: Option<u32>,
-    /// Its part in an upgrade of the program, if it has one.
+    /// The rollout's part in an upgrade of the program, if it has one.
     pub program: Option<ProgramStage>,
     /// The machines with other commands, or with a shorter soak time.
     pub own_rules: Vec<OwnRules>,
@@ -135,9 +135,9 @@ pub enum Action {
 /// What a machine must show after its turn to count as healthy.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Proof {
-    /// Its system has booted completely, and the mounts, scratch entries and units work that worked before.
+    /// The machine's system has booted completely, and the mounts, scratch entries and units work that worked before.
     Booted,
-    /// It has applied the configuration, and has no problem and no failed unit that it did not have before.
+    /// The machine has applied the configuration, and has no problem and no failed unit that it did not have before.
     Applied,
 }
 

@@ -37,16 +37,16 @@ pub struct Progress<'a> {
     /// Whether a member has paused the rollout, or it is in conflict.
     pub(crate) is_held: bool,
     /// One for each machine, in the order of the list.
-    pub(crate) machines: Vec<Standing>,
+    pub(crate) machines: Vec<MachineProgress>,
 }
 
 /// One machine in one rollout.
 #[derive(Debug, Clone, Copy)]
-pub(crate) struct Standing {
-    /// Its step in this rollout; the first one if it has not reported any.
+pub(crate) struct MachineProgress {
+    /// The machine's step in this rollout; the first one if it has not reported any.
     pub(crate) step: Step,
     pub(crate) has_reported: bool,
-    /// Its state in another rollout that has it down.
+    /// The machine's state in another rollout that has it down.
     pub(crate) down_elsewhere: Option<State>,
     /// Whether a newer rollout of another group has taken it over.
     pub(crate) has_left: bool,
@@ -70,7 +70,7 @@ impl<'a> Progress<'a> {
                 step if step.state.is_done() && !report.is_confirmed => step.with(State::Waiting),
                 step => step,
             };
-            Standing {
+            MachineProgress {
                 step,
                 has_reported,
                 down_elsewhere: (!has_reported && report.step.is_down()).then_some(report.step.state),

@@ -25,7 +25,7 @@ pub struct Rules {
 pub struct OwnRules {
     /// The machines.
     pub machines: BTreeSet<Mac>,
-    /// Their rules.
+    /// The machines' rules.
     pub rules: Rules,
 }
 
@@ -42,7 +42,7 @@ pub struct OwnResume {
 pub struct Limit {
     /// The name of the group, for people.
     pub group: String,
-    /// Its machines.
+    /// The group's machines.
     pub machines: BTreeSet<Mac>,
     /// The most that are down at once.
     pub max_down: u32,

@@ -2,7 +2,7 @@
 //! that comes and goes.
 //!
 //! Each machine runs the real [`Upgrade`](crate::upgrade::Upgrade) on its own stale knowledge, its neighbours choose its
-//! version with the real rule, and the operator signs with the real commands. [`checks`] compares with the truth after
+//! version with the real rule, and the operator signs with the real commands. [`checks`] checks the invariants after
 //! each event. A failure prints its seed and history; `SEED=N` runs that seed alone. [`scenarios`] has the cases that
 //! few seeds reach. In the worlds of [`waves`], the operator changes the configuration instead of the version.
 //!

@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
 
-use crate::progress::Standing;
+use crate::progress::MachineProgress;
 use crate::step::LAST_ROUND;
 use crate::upgrade::Trouble;
 use crate::{Action, Mac, Progress, Rollout, Scope, State};
@@ -44,9 +44,9 @@ pub struct RolloutStatus {
 /// A machine in a rollout.
 #[derive(Debug, Clone, Default, Serialize, Deserialize)]
 pub struct RolloutMachine {
-    /// Its MAC address.
+    /// The machine's MAC address.
     pub mac: String,
-    /// Its name; empty if unknown.
+    /// The machine's name; empty if unknown.
     pub name: String,
     /// How far it is.
     pub state: State,
@@ -93,7 +93,7 @@ pub struct Details {
     pub name: String,
     /// The failure that the machine reports about a rollout.
     pub why: String,
-    /// Its kind.
+    /// The kind of the failure in `why`.
     pub trouble: Option<Trouble>,
     /// Seconds since the machine last answered, if it is offline and that is known.
     pub silent_seconds: Option<u64>,
@@ -153,11 +153,14 @@ impl RolloutStatus {
         let machines = machines.map(|(mac, standing)| describe(mac, standing, details(mac))).collect();
         let mut status =
             Self { scope, rollout, machines, held_by_member: progress.is_held, ..Self::default() };
-        let is_staged = |(_, it): &(usize, &Standing)| it.step.state == State::Staged && !it.is_skipped;
+        let is_staged = |(_, machine): &(usize, &MachineProgress)| {
+            machine.step.state == State::Staged && !machine.is_skipped
+        };
         let mut staged: Vec<_> = progress.machines.iter().enumerate().filter(is_staged).collect();
-        staged.sort_by_key(|(number, it)| (it.step.round, *number));
+        staged.sort_by_key(|(number, machine)| (machine.step.round, *number));
         let mut has_turn = false;
-        let is_still = status.machines.iter().all(|it| it.seconds > u64::from(status.rollout.patience));
+        let is_still =
+            status.machines.iter().all(|machine| machine.seconds > u64::from(status.rollout.patience));
         staged.retain(|(_, standing)| standing.is_online);
         let mut explained: Vec<_> = staged.iter().copied().take(MAX_EXPLAINED).collect();
         // A group may continue while those before it wait.
@@ -184,11 +187,13 @@ impl RolloutStatus {
             };
         }
         // A staged machine that is silent may be back in a moment.
-        let works = |it: &RolloutMachine| {
-            status.is_pending(it) && (it.state != State::Staged || !it.online) && !status.is_stuck(it)
+        let works = |machine: &RolloutMachine| {
+            status.is_pending(machine)
+                && (machine.state != State::Staged || !machine.online)
+                && !status.is_stuck(machine)
         };
         let is_moving = has_turn || status.machines.iter().any(works);
-        let is_left = |it: &RolloutMachine| status.is_pending(it) || status.is_stuck(it);
+        let is_left = |machine: &RolloutMachine| status.is_pending(machine) || status.is_stuck(machine);
         status.blocked = !is_moving && status.machines.iter().any(is_left);
         status
     }
@@ -226,7 +231,7 @@ impl RolloutStatus {
         !machine.skipped && !machine.excused && !is_over
     }
 
-    /// Whether a machine is down, or may go down before it hears of a rollout that replaces this one.
+    /// Whether a machine is down, or may go down before it receives a rollout that replaces this one.
     #[must_use]
     pub fn may_take_down(&self, machine: &RolloutMachine) -> bool {
         let may_start = machine.state != State::Returned && (!machine.online || !self.blocked);
@@ -236,7 +241,7 @@ impl RolloutStatus {
     /// Whether a machine needs an operator.
     #[must_use]
     pub fn is_stuck(&self, machine: &RolloutMachine) -> bool {
-        let patience = u64::from(self.rollout.patience);
+        let timeout = u64::from(self.rollout.patience);
         match machine.state {
             State::Unable => !machine.skipped && !machine.excused && self.rollout.action != Action::Finished,
             _ if !self.is_pending(machine) => false,
@@ -252,18 +257,18 @@ impl RolloutStatus {
             State::Draining if machine.trouble == Some(Trouble::KeepsRestarting) => true,
             // With an external reboot, the workload manager may wait for the jobs.
             State::Draining | State::Restarting if machine.online => {
-                machine.seconds > u64::from(self.rollout.drain_seconds()) + patience + MAX_BOOT_SECONDS
+                machine.seconds > u64::from(self.rollout.drain_seconds()) + timeout + MAX_BOOT_SECONDS
             }
             // The machine may drain first, and then prove that it is healthy.
             _ if machine.is_down() => {
-                machine.seconds > 2 * patience + u64::from(self.health_timeout) + MAX_BOOT_SECONDS
+                machine.seconds > 2 * timeout + u64::from(self.health_timeout) + MAX_BOOT_SECONDS
             }
             State::Staged if machine.queued => false,
-            State::Waiting | State::Staged if !machine.why.is_empty() && machine.seconds > patience => true,
+            State::Waiting | State::Staged if !machine.why.is_empty() && machine.seconds > timeout => true,
             // A cable may be out for a moment.
             _ => {
                 machine.unhealthy
-                    || !machine.online && machine.silent_seconds.is_none_or(|seconds| seconds > patience)
+                    || !machine.online && machine.silent_seconds.is_none_or(|seconds| seconds > timeout)
             }
         }
     }
@@ -302,8 +307,8 @@ impl RolloutStatus {
     }
 }
 
-fn describe(mac: &Mac, standing: &Standing, details: Details) -> RolloutMachine {
-    let Standing { step, down_elsewhere, has_left, is_skipped, is_online, has_reported } = *standing;
+fn describe(mac: &Mac, standing: &MachineProgress, details: Details) -> RolloutMachine {
+    let MachineProgress { step, down_elsewhere, has_left, is_skipped, is_online, has_reported } = *standing;
     let earlier = down_elsewhere.filter(|_| !has_left);
     let is_downloading = has_reported && step.state == State::Waiting;
     let [a, b, c, d, e, f] = mac;
@@ -366,10 +371,10 @@ mod tests {
     fn a_last_machine_gets_its_turn_and_its_time_unless_a_mark_excuses_it() {
         use RolloutVerdict::{Done, NeedsAttention, Running};
         let rollout = example(2);
-        let patience = u64::from(rollout.patience);
+        let timeout = u64::from(rollout.patience);
         for (state, silent_seconds, mark, expected) in [
             (Staged, Some(6), "", Running),
-            (Staged, Some(patience + 1), "", NeedsAttention),
+            (Staged, Some(timeout + 1), "", NeedsAttention),
             (Staged, Some(6), "off", Done),
             (Staged, None, "repair", Running),
             (Restarting, Some(6), "repair", Running),

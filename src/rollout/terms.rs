@@ -1,11 +1,11 @@
-//! The words in which messages describe each kind of rollout.
+//! The wording that messages use for each kind of rollout.
 
 use crate::{Kind, Rollout};
 
 /// The words that differ between the rollout of an image and the waves of a configuration.
 #[derive(Debug)]
 pub struct Terms {
-    /// The command that starts it, without the program's name.
+    /// The command that starts the rollout, without the program's name.
     pub start_command: &'static str,
     /// What a machine does in its turn, as a verb.
     pub turn: &'static str,
@@ -15,7 +15,7 @@ pub struct Terms {
     pub finish: &'static str,
     /// What the remaining machines do with the target after `rollout finish`.
     pub after_finish: &'static str,
-    /// Its state when it is over.
+    /// The name of the rollout's state when it is over.
     pub over: &'static str,
 }
 

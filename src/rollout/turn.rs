@@ -12,7 +12,7 @@
 
 use std::fmt;
 
-use crate::progress::Standing;
+use crate::progress::MachineProgress;
 use crate::step::LAST_ROUND;
 use crate::{Action, Knowledge, Limit, Mac, Progress, Rollout, State};
 
@@ -56,9 +56,9 @@ impl fmt::Display for WaitReason {
 
 /// The other machines, counted. Each is in at most one of `before`, `down` and `missing`.
 #[derive(Default)]
-struct Others {
+struct PeerCounts {
     done: usize,
-    /// Those of `done` whose soak time is over.
+    /// The machines among `done` whose soak time is over.
     proven: usize,
     before: usize,
     down: usize,
@@ -98,8 +98,8 @@ impl Pace {
     }
 
     /// Returns why a machine waits for the `others`. Those that are unreachable count only if `counts_missing`.
-    fn wait_reason(self, others: &Others, counts_missing: bool) -> Option<WaitReason> {
-        let Others { done, proven, before, down, missing, .. } = *others;
+    fn wait_reason(self, others: &PeerCounts, counts_missing: bool) -> Option<WaitReason> {
+        let PeerCounts { done, proven, before, down, missing, .. } = *others;
         if before >= self.max_down {
             Some(WaitReason::Before(before))
         } else if done + before >= self.horizon(proven) {
@@ -179,7 +179,7 @@ impl Progress<'_> {
     }
 
     /// Returns why the limit of one of its groups keeps machine number `me` waiting. Each group has canaries of its own.
-    fn wait_in_groups(&self, me: usize, round: u16, all: &Others) -> Option<WaitReason> {
+    fn wait_in_groups(&self, me: usize, round: u16, all: &PeerCounts) -> Option<WaitReason> {
         let rollout = self.rollout;
         let mac = rollout.machines.get(me)?;
         let mut limits = rollout.limits.iter().filter(|limit| limit.machines.contains(mac)).peekable();
@@ -193,13 +193,14 @@ impl Progress<'_> {
     }
 
     /// Counts the other machines: all of them, or those of a `limit`.
-    fn others(&self, me: usize, round: u16, limit: Option<&Limit>) -> Others {
-        let mut others = Others::default();
+    fn others(&self, me: usize, round: u16, limit: Option<&Limit>) -> PeerCounts {
+        let mut others = PeerCounts::default();
         for (number, (machine, mac)) in self.machines.iter().zip(&self.rollout.machines).enumerate() {
             if number == me || limit.is_some_and(|limit| !limit.machines.contains(mac)) {
                 continue;
             }
-            let Standing { step, has_reported, down_elsewhere, has_left, is_skipped, is_online } = *machine;
+            let MachineProgress { step, has_reported, down_elsewhere, has_left, is_skipped, is_online } =
+                *machine;
             let is_proven = self.rollout.is_proven_by(step.state);
             others.proven += usize::from(is_proven);
             others.done += usize::from(is_proven || step.state.is_done() && !is_skipped);

@@ -24,7 +24,7 @@ use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
 
-use self::config::Configuration;
+use self::config::ConfigMemory;
 use crate::step::LAST_ROUND;
 use crate::turn::WaitReason;
 use crate::{Action, Baseline, Kind, Progress, Proof, RestartBy, Rollout, State, Step, Summary};
@@ -72,7 +72,7 @@ pub struct Memory {
     pub why: String,
     #[serde(default)]
     trouble: Option<Trouble>,
-    /// What the last health check of this step has said, if it has failed.
+    /// The message of the last health check of this step, if that check has failed.
     #[serde(skip)]
     failed_check: Option<String>,
     /// Why the machine's last drain was busy, until another one ends. That is no failure.
@@ -92,7 +92,7 @@ pub struct Memory {
     /// Set while the machine returns to service.
     exit: Option<Exit>,
     #[serde(default)]
-    config: Configuration,
+    config: ConfigMemory,
 }
 
 impl Memory {
@@ -110,7 +110,7 @@ impl Memory {
             is_handover: false,
             restarts: 0,
             exit: None,
-            config: Configuration::default(),
+            config: ConfigMemory::default(),
         }
     }
 
@@ -124,7 +124,7 @@ impl Memory {
     #[must_use]
     pub fn reason(&self) -> (&str, Option<Trouble>) {
         match &self.failed_check {
-            Some(said) if self.why.is_empty() => (said, Some(Trouble::CheckFails)),
+            Some(message) if self.why.is_empty() => (message, Some(Trouble::CheckFails)),
             _ => (&self.why, self.trouble),
         }
     }
@@ -159,7 +159,7 @@ impl Memory {
         }
     }
 
-    /// The same for the soak time. A part that is starting has not failed: a change of the configuration may restart it.
+    /// Returns why the machine fails its soak time. A starting part has not failed: a configuration change may restart it.
     fn failed_part(&self, rollout: &Rollout, seen: &Observation<'_>) -> Option<String> {
         match rollout.proof() {
             Proof::Booted => self.baseline.as_ref()?.failed(seen.broken.unwrap_or_default()),
@@ -275,14 +275,14 @@ impl Upgrade {
         }
         let step = self.memory.step;
         if !step.is_down() {
-            self.drop_void_candidate(seen);
+            self.drop_obsolete_candidate(seen);
         }
         match &seen.progress {
             Some(progress) if progress.rollout.id == step.rollout => match progress.rollout.as_waves() {
                 Some(waves) => self.take_part_in_waves(waves, progress, seen),
                 None => self.take_part(progress, seen),
             },
-            _ if step.is_down() => self.wind_up(seen),
+            _ if step.is_down() => self.abandon_turn(seen),
             Some(Progress { rollout, .. }) if rollout.number_of(seen.mac).is_some() => {
                 self.download = None;
                 self.busy_until = self.now;
@@ -342,10 +342,10 @@ impl Upgrade {
     }
 
     /// Ends the turn in a rollout that another one has replaced, or that does not apply to this machine any more.
-    fn wind_up(&mut self, seen: &Observation<'_>) -> Flow {
+    fn abandon_turn(&mut self, seen: &Observation<'_>) -> Flow {
         let step = self.memory.step;
         if let Some(waves) = seen.waves().find(|waves| waves.rollout.summary_of(step.rollout).is_some()) {
-            return self.wind_up_waves(waves.rollout, seen);
+            return self.abandon_waves(waves.rollout, seen);
         }
         let is_on_trial = step.state != State::Draining && self.drained_by(seen).to == seen.runs;
         match seen.progress.as_ref().map(|progress| progress.rollout) {
@@ -388,7 +388,7 @@ impl Upgrade {
             _ if !seen.has_peers => return Break(Next::Idle),
             None if is_settled => self.busy_until,
             None | Some(WaitReason::Staging(_)) => {
-                self.busy_until.max(self.since + patience(progress.rollout))
+                self.busy_until.max(self.since + turn_timeout(progress.rollout))
             }
             Some(_) => return Break(Next::Idle),
         };
@@ -539,7 +539,7 @@ impl Upgrade {
     /// Reboots. Continues only if that fails, with the reason.
     fn reboot(&mut self, how: Reboot) -> Flow<String> {
         let failure = self.run(Task::Reboot(how))?.err();
-        Continue(format!("it cannot reboot: {}", failure.map_or_default(|it| it.to_string())))
+        Continue(format!("it cannot reboot: {}", failure.map_or_default(|failure| failure.to_string())))
     }
 
     fn roll_back(&mut self, rollout: &Rollout) -> Flow {
@@ -551,7 +551,7 @@ impl Upgrade {
         Continue(())
     }
 
-    /// Checks the new version while the machine is down, until it is healthy or the patience is over.
+    /// Checks the new version while the machine is down, until it is healthy or the timeout expires.
     fn try_version(&mut self, rollout: &Rollout, seen: &Observation<'_>) -> Flow {
         let step = self.memory.step;
         if step.state != State::Checking {
@@ -566,14 +566,14 @@ impl Upgrade {
         }
     }
 
-    /// Waits for another observation while the machine is unhealthy for the reason `why`, until the patience is over.
+    /// Waits for another observation while the machine is unhealthy for the reason `why`, until the timeout expires.
     fn await_health(&mut self, rollout: &Rollout, why: &str, seen: &Observation<'_>) -> Flow {
-        let end = self.since + patience(rollout);
+        let end = self.since + turn_timeout(rollout);
         if self.now < end { Break(Next::Sleep(end)) } else { self.fail_trial(rollout, why, seen) }
     }
 
     fn fail_trial(&mut self, rollout: &Rollout, why: &str, seen: &Observation<'_>) -> Flow {
-        if self.now < self.since + patience(rollout) {
+        if self.now < self.since + turn_timeout(rollout) {
             self.memory.failed_check = Some(why.chars().take(MAX_REASON).collect());
             self.pause_until = self.now + TRIAL_PAUSE;
             return Continue(());
@@ -771,7 +771,7 @@ impl Upgrade {
     }
 }
 
-fn patience(rollout: &Rollout) -> Duration {
+fn turn_timeout(rollout: &Rollout) -> Duration {
     Duration::from_secs(rollout.patience.into())
 }
 

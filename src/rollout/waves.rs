@@ -22,9 +22,9 @@ pub struct Candidate {
 /// The generations of the two settings of a [`Candidate`].
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Generations {
-    /// That of the settings that were active when the waves began.
+    /// The generation of the settings that were active when the waves began.
     pub base: u64,
-    /// That of the new settings. No other settings get that number.
+    /// The generation of the new settings. No other settings get that number.
     pub candidate: u64,
 }
 

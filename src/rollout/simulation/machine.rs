@@ -98,7 +98,7 @@ struct Kernel {
 
 pub(super) struct Machine {
     pub(super) power: Power,
-    /// Its version, or the generation of its configuration.
+    /// The machine's version, or the generation of its configuration.
     pub(super) runs: String,
     pub(super) system: System,
     /// Since when it runs that.
@@ -388,7 +388,8 @@ impl World {
 
     /// Reboots a machine that waits for a person to do that; false if there is none.
     pub(super) fn reboot_waiting_machine(&mut self) -> bool {
-        let Some(rollout) = self.signed.last().filter(|it| it.restart == RestartBy::External) else {
+        let Some(rollout) = self.signed.last().filter(|rollout| rollout.restart == RestartBy::External)
+        else {
             return false;
         };
         let records = &self.views[self.operator()].records;
@@ -488,7 +489,9 @@ impl World {
     /// Notes the record of the machine `me` that another node has.
     pub(super) fn note_passed_on(&mut self, me: usize, other: usize) {
         let known = self.views[other].records[me];
-        if let Some(machine) = self.machines.get_mut(me).filter(|it| it.passed_on.order < known.order) {
+        if let Some(machine) =
+            self.machines.get_mut(me).filter(|machine| machine.passed_on.order < known.order)
+        {
             machine.passed_on = known;
         }
     }

@@ -246,7 +246,7 @@ impl World {
         assert!(*trial == TrialState::Over || is_proven, "the canary m{me} does not wait for its trial");
         let wanted = self.arguments(&waves.to);
         // The machine may have needed that reboot before its turn.
-        let is_old_need = self.signed.iter().any(|it| it.id != waves.id);
+        let is_old_need = self.signed.iter().any(|rollout| rollout.id != waves.id);
         assert!(self.arguments(kernel) == wanted || is_old_need, "m{me} is checked before its reboot");
     }
 

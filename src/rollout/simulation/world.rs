@@ -205,7 +205,8 @@ impl World {
 
     /// Advances the clock to the next timer of a machine; false if there is none.
     fn run_next_event(&mut self) -> bool {
-        let timers = self.machines.iter().enumerate().filter_map(|(me, it)| Some((it.timer()?, me)));
+        let timers =
+            self.machines.iter().enumerate().filter_map(|(me, machine)| Some((machine.timer()?, me)));
         let Some((time, me)) = timers.min() else { return false };
         self.now = self.now.max(time);
         self.on_timer(me);

@@ -1,4 +1,4 @@
-//! The turn of a machine whose configuration changes in waves. Queue, drain, reboot and checks are those of any upgrade.
+//! One machine's steps in the rollout of a configuration. Queue, drain, reboot and checks are those of any upgrade.
 //!
 //! ```text
 //! draining → checking → healthy
@@ -7,7 +7,7 @@
 //!           failed → returned             with the active configuration, and a reboot if that needs one
 //! ```
 //!
-//! The machine names the settings that it wants in its [`Memory`]. The driver applies them, and says how that went.
+//! The machine records the settings that it wants in its [`Memory`]. The driver applies them, and reports the result.
 
 #[cfg(test)]
 mod tests;
@@ -16,21 +16,21 @@ use std::ops::ControlFlow::{Break, Continue};
 
 use serde::{Deserialize, Serialize};
 
-use super::{Applied, Flow, Memory, NOT_APPLIED, Next, Observation, TrialState, Upgrade, patience};
+use super::{Applied, Flow, Memory, NOT_APPLIED, Next, Observation, TrialState, Upgrade, turn_timeout};
 use crate::{Candidate, Progress, Rollout, State, Waves};
 
-/// Why a machine is not healthy that has undone the change by itself.
+/// The failure reason of a machine that has undone the change by itself.
 const CUT_OFF: &str = "the change has cut it off from the other nodes";
 
-/// What a machine remembers about its configuration.
+/// The part of a machine's persisted state that concerns its configuration.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub(super) struct Configuration {
+pub(super) struct ConfigMemory {
     /// What the machine applies in place of the active settings.
     #[serde(rename = "proposal")]
     candidate: Option<Candidate>,
-    /// What needed a reboot before the machine's turn. That is no reason for one now.
+    /// The reboot that was already pending before the machine's turn. It does not cause a reboot in this turn.
     pending_reboot: Option<u32>,
-    /// Whether the machine has changed its settings since it booted. So no change reboots the machine twice.
+    /// Whether the machine has changed its settings since it booted. Keeps one change from rebooting the machine twice.
     may_reboot: bool,
     /// Whether the machine has kept its jobs in this turn. What needs a reboot then waits for the next one.
     #[serde(default)]
@@ -61,7 +61,7 @@ impl Memory {
     /// Returns the memory of a machine that boots with this candidate.
     #[must_use]
     pub fn with_candidate(self, candidate: Option<Candidate>) -> Self {
-        Self { config: Configuration { candidate, ..Configuration::default() }, ..self }
+        Self { config: ConfigMemory { candidate, ..ConfigMemory::default() }, ..self }
     }
 
     /// Returns the configuration of the system, if it is the one that the machine wants.
@@ -92,7 +92,7 @@ impl Memory {
     }
 
     fn has_new_reason_to_reboot(&self, applied: &Applied) -> bool {
-        let Configuration { pending_reboot, is_undisturbed, .. } = self.config;
+        let ConfigMemory { pending_reboot, is_undisturbed, .. } = self.config;
         !is_undisturbed && applied.pending_reboot.is_some() && applied.pending_reboot != pending_reboot
     }
 
@@ -123,7 +123,7 @@ impl Upgrade {
             (Returned, _) => Break(Next::Idle),
             (Draining, Some(me)) => self.go_down(progress, me, seen, Self::change_config),
             (Failed, _) if step.alarm == Some(rollout.resumed) => Break(Next::Idle),
-            (Waiting | Staged | Unable, _) if has_target && rollout.is_back() => self.stay(seen),
+            (Waiting | Staged | Unable, _) if has_target && rollout.is_back() => self.pass_rollback(seen),
             (Waiting | Staged | Unable | Failed, _) if has_target => self.verify(rollout, seen),
             (Waiting | Staged | Unable, Some(me)) => self.queue(progress, me, seen),
             (Restarting | Starting, _) if !self.memory.has_rebooted => self.reboot_in_turn(rollout, seen),
@@ -136,18 +136,18 @@ impl Upgrade {
         }
     }
 
-    /// Gives the target of its rollout to a drained machine.
+    /// Switches a drained machine to the configuration that the rollout targets.
     fn change_config(&mut self, rollout: &Rollout, seen: &Observation<'_>) -> Flow {
         self.memory.config.pending_reboot = seen.applied.and_then(|applied| applied.pending_reboot);
         self.memory.config.is_undisturbed = rollout.undisturbed.contains(&seen.mac);
-        self.want(rollout.target_candidate());
+        self.set_candidate(rollout.target_candidate());
         self.enter(State::Checking, "")
     }
 
-    fn want(&mut self, candidate: Option<Candidate>) {
+    fn set_candidate(&mut self, candidate: Option<Candidate>) {
         self.memory.config.candidate = candidate;
         self.memory.config.may_reboot = true;
-        // That kernel has the arguments of the other settings.
+        // A kernel that was already loaded has the command line of the previous settings.
         self.loaded = None;
     }
 
@@ -166,7 +166,7 @@ impl Upgrade {
         if applied.waits_for.is_some() || problem.is_some() && !must_reboot {
             return self.try_version(rollout, seen);
         }
-        // Only the canaries wait for a late effect. A trial ends by itself, so it needs no deadline here.
+        // Only the canaries wait for delayed failures. A trial ends by itself, so it needs no deadline here.
         if applied.trial == TrialState::Unconfirmed
             || applied.trial == TrialState::Watched && !progress.is_proven()
         {
@@ -187,8 +187,8 @@ impl Upgrade {
         }
     }
 
-    /// Passes the way back without a turn or a check, because the machine has the active settings.
-    fn stay(&mut self, seen: &Observation<'_>) -> Flow {
+    /// During a rollback, reports `Healthy` without a turn or a check, because the machine has the active settings.
+    fn pass_rollback(&mut self, seen: &Observation<'_>) -> Flow {
         if self.memory.applied(seen).is_some() { self.enter(State::Healthy, "") } else { Break(Next::Idle) }
     }
 
@@ -206,7 +206,7 @@ impl Upgrade {
     /// Takes a machine that has failed back to the active settings, and to service. It then reports `state`.
     fn return_to_active(&mut self, waves: &Rollout, state: State, seen: &Observation<'_>) -> Flow {
         if self.memory.candidate().is_some() {
-            self.want(None);
+            self.set_candidate(None);
         }
         if self.await_active(waves, seen)?.is_some_and(|applied| self.memory.must_reboot(applied)) {
             return self.roll_back(waves);
@@ -219,10 +219,10 @@ impl Upgrade {
         self.leave(self.memory.step.with(state), &why, seen)
     }
 
-    /// Waits until the system has the active settings, or the patience is over.
+    /// Waits until the system has the active settings, or the timeout expires.
     fn await_active<'a>(&self, waves: &Rollout, seen: &Observation<'a>) -> Flow<Option<&'a Applied>> {
         let applied = seen.applied.filter(|applied| applied.candidate.is_none());
-        let end = self.since + patience(waves);
+        let end = self.since + turn_timeout(waves);
         if applied.is_none_or(|applied| applied.waits_for.is_some()) && self.now < end {
             return Break(Next::Sleep(end));
         }
@@ -233,7 +233,7 @@ impl Upgrade {
     fn end_waves(&mut self, waves: &Rollout, seen: &Observation<'_>) -> Flow {
         let step = self.memory.step;
         if step.is_down() {
-            self.drop_void_candidate(seen);
+            self.drop_obsolete_candidate(seen);
             self.await_active(waves, seen)?;
             return self.leave(step.with(State::Staged), "", seen);
         }
@@ -245,8 +245,8 @@ impl Upgrade {
         Break(Next::Idle)
     }
 
-    /// Ends the turn in waves that another rollout has replaced. A change that has not proven itself does not stay.
-    pub(super) fn wind_up_waves(&mut self, waves: &Rollout, seen: &Observation<'_>) -> Flow {
+    /// Ends the turn in waves that another rollout has replaced. Undoes a change that has not passed its checks.
+    pub(super) fn abandon_waves(&mut self, waves: &Rollout, seen: &Observation<'_>) -> Flow {
         match self.memory.step.state {
             State::Draining => self.leave(self.memory.step.with(State::Staged), "", seen),
             State::Failed => self.return_to_active(waves, State::Staged, seen),
@@ -255,10 +255,10 @@ impl Upgrade {
     }
 
     /// Drops a candidate that no turn is going to replace. Otherwise a machine keeps it until its next turn.
-    pub(super) fn drop_void_candidate(&mut self, seen: &Observation<'_>) {
+    pub(super) fn drop_obsolete_candidate(&mut self, seen: &Observation<'_>) {
         let Some(own) = self.memory.candidate() else { return };
         if seen.waves().next().is_some_and(|waves| !waves.lets_keep(own, seen.mac)) {
-            self.memory.config = Configuration::default();
+            self.memory.config = ConfigMemory::default();
         }
     }
 }

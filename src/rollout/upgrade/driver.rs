@@ -1,4 +1,4 @@
-//! What an [`Upgrade`](super::Upgrade) and its driver tell each other.
+//! The inputs and outputs of the [`Upgrade`](super::Upgrade) state machine, which its driver exchanges with it.
 
 use std::time::Duration;
 

@@ -54,7 +54,7 @@ impl Machine {
 }
 
 fn active(problems: &[&str]) -> Applied {
-    Applied { problems: problems.iter().map(|it| (*it).to_owned()).collect(), ..Applied::default() }
+    Applied { problems: problems.iter().map(|problem| (*problem).to_owned()).collect(), ..Applied::default() }
 }
 
 fn changed(problems: &[&str]) -> Applied {
