@@ -63,7 +63,7 @@ struct Host<'a> {
     name: &'a str,
     is_device: bool,
     configured: Ipv4Addr,
-    /// Its MAC address and its IP address, if they are known.
+    /// The host's MAC address and IP address, if they are known.
     seen: Option<(String, Ipv4Addr)>,
     has_other_server: bool,
 }
@@ -74,8 +74,11 @@ pub fn differences(
     machines: &[MachineStatus],
     observed: &Observed,
 ) -> Vec<Difference> {
-    let running: HashMap<Ipv4Addr, &MachineStatus> =
-        machines.iter().filter(|it| is_up(it)).filter_map(|it| Some((it.address?, it))).collect();
+    let running: HashMap<Ipv4Addr, &MachineStatus> = machines
+        .iter()
+        .filter(|machine| is_up(machine))
+        .filter_map(|machine| Some((machine.address?, machine)))
+        .collect();
     let leased: HashMap<Ipv4Addr, ClientKey> = observed.leases.iter().map(|(key, at)| (*at, *key)).collect();
     let mut differences = Vec::new();
     for host in devices(configuration, observed).chain(listed(configuration, machines, observed)) {
@@ -83,9 +86,11 @@ pub fn differences(
         let machine = running.get(&configured);
         let holder = match &host.seen {
             Some((_, address)) if *address == configured => continue,
-            Some(_) => machine.map(|it| describe(it)).or(leased.get(&configured).map(ToString::to_string)),
+            Some(_) => {
+                machine.map(|machine| describe(machine)).or(leased.get(&configured).map(ToString::to_string))
+            }
             // The host's MAC address is unknown, so a lease of the address may be the host's own.
-            None => match machine.filter(|it| !it.has_name(name)) {
+            None => match machine.filter(|machine| !machine.has_name(name)) {
                 Some(machine) => Some(describe(machine)),
                 None => continue,
             },
@@ -156,10 +161,12 @@ fn listed<'a>(
     };
     let mut hosts = Vec::new();
     let mut running = HashSet::new();
-    for machine in machines.iter().filter(|it| is_up(it) && !it.is_operator()) {
+    for machine in machines.iter().filter(|machine| is_up(machine) && !machine.is_operator()) {
         let Some(name) = machine.name.as_deref() else { continue };
         running.insert(name);
-        if let Some(address) = machine.address.filter(|it| !configuration.addresses_of(name).contains(it)) {
+        if let Some(address) =
+            machine.address.filter(|address| !configuration.addresses_of(name).contains(address))
+        {
             // Each of its NICs may have an address of its own.
             let of_nic = machine.id.parse().ok().and_then(|key| configuration.reserved(key));
             let host = host(name, Some((machine.id.clone(), address)));
@@ -220,7 +227,7 @@ mod tests {
             let machines = [running("n1", 1, address)];
             find(&machines, &Observed { is_proxy, ..Observed::default() })
                 .iter()
-                .map(|it| it.reason)
+                .map(|difference| difference.reason)
                 .collect()
         };
         assert_eq!(reasons("10.77.0.1", true), []);

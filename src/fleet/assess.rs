@@ -1,4 +1,4 @@
-//! Assesses the status of a machine: the only rule that says what is the matter with it.
+//! Assesses the status of a machine. This is the only place that decides whether something is wrong with it, and what.
 //!
 //! Its state, its note, its explanation, and what the plans of commands know about it all follow from the `Finding`.
 
@@ -25,7 +25,7 @@ use crate::facts::{Condition, ConfigProblem, Impact};
 
 /// Seconds without a step after which a boot counts as silent. Firmware and iPXE give up sooner.
 const SILENT: u64 = 120;
-/// The same while the kernel starts, which takes minutes on machines with much memory.
+/// Replaces [`SILENT`] while the kernel starts, which takes minutes on machines with much memory.
 const SILENT_KERNEL: u64 = 240;
 /// Seconds after which a machine needs a person although it makes steps, or waits for its turn at busy nodes.
 const TOO_LONG: u64 = 900;
@@ -38,7 +38,7 @@ const JUST_BOOTED: u64 = 120;
 
 /// The step of a boot that did not follow the last one.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Gap {
+pub(crate) enum MissingStep {
     /// A node had no address for the machine, or refused the one that the machine requested.
     Address,
     /// The machine got an offer, and sent no REQUEST.
@@ -80,7 +80,7 @@ pub(crate) enum Finding<'a> {
     Running {
         is_applying: bool,
     },
-    /// The machine has started a foreign image, or has one and was not seen.
+    /// The machine has started a third-party image, or has one and was not seen.
     Foreign,
     Misconfigured(&'a ConfigProblem),
     /// Somebody has changed what the machine's configuration sets.
@@ -109,7 +109,7 @@ pub(crate) enum Finding<'a> {
         id: &'a str,
         is_revoked: bool,
     },
-    Booting(Gap, Pace),
+    Booting(MissingStep, Pace),
     /// The machine's image has no release for its architecture.
     OtherArch,
     /// A stage before the first stage has failed, or a phase of it.
@@ -137,7 +137,11 @@ impl<'a> Findings<'a> {
             let machines = status.machines.iter().filter(|machine| !machine.skipped);
             machines.map(move |machine| (machine.mac.as_str(), (status, machine)))
         });
-        let addresses = facts.addresses.iter().filter(|it| !it.device).map(|it| (it.mac.as_str(), it));
+        let addresses = facts
+            .addresses
+            .iter()
+            .filter(|difference| !difference.device)
+            .map(|difference| (difference.mac.as_str(), difference));
         let began_here = |rollout: &&Rollout| {
             rollout.as_waves().is_some_and(|waves| Some(object_id(waves.candidate.base)) == facts.settings)
         };
@@ -231,8 +235,9 @@ impl<'a> Findings<'a> {
         let waits = matches!(machine.config, ConfigProgress::Waits(_));
         let is_applying = waits || machine.configured.is_some_and(|own| own < self.generation);
         // A new fixed address is no fault while the machine waits for the reboot that brings it.
-        let is_pending =
-            |it: &Difference| it.reason == Reason::EarlierLease && (machine.needs_reboot() || is_applying);
+        let is_pending = |difference: &Difference| {
+            difference.reason == Reason::EarlierLease && (machine.needs_reboot() || is_applying)
+        };
         // The swarm lists only one of two nodes with the same key. The other one still reports its fault.
         if !machine.online && !hands_over && sick.is_none() {
             Finding::Down
@@ -250,7 +255,8 @@ impl<'a> Findings<'a> {
             Finding::FewHolders
         } else if let Some(sick) = sick {
             sick
-        } else if let Some(difference) = self.address_of(machine).filter(|it| !is_pending(it)) {
+        } else if let Some(difference) = self.address_of(machine).filter(|difference| !is_pending(difference))
+        {
             Finding::OtherAddress(difference)
         } else if let Some(drift) = machine.drift().filter(|_| !is_applying) {
             Finding::Differs(drift)
@@ -301,7 +307,7 @@ fn failure(machine: &MachineStatus, stage: BootStage) -> Option<&Failure> {
 
 /// Whether the last node that the machine asked for a file was busy with other machines.
 pub(crate) fn is_busy(machine: &MachineStatus) -> bool {
-    machine.failure.as_ref().is_some_and(|it| it.is_delay() && it.stage() == machine.stage)
+    machine.failure.as_ref().is_some_and(|failure| failure.is_delay() && failure.stage() == machine.stage)
 }
 
 fn boot(machine: &MachineStatus, stage: BootStage) -> Finding<'_> {
@@ -317,13 +323,13 @@ fn boot(machine: &MachineStatus, stage: BootStage) -> Finding<'_> {
     let gap = gap(machine, stage);
     let age = machine.age.unwrap_or(0);
     let is_silent = match gap {
-        Gap::Root => !machine.online && machine.offline_for.unwrap_or(age).min(age) >= GRACE,
+        MissingStep::Root => !machine.online && machine.offline_for.unwrap_or(age).min(age) >= GRACE,
         _ if is_busy(machine) => age >= TOO_LONG,
-        Gap::Address => true,
-        Gap::FirstStage | Gap::Proxy => age >= SILENT_KERNEL,
+        MissingStep::Address => true,
+        MissingStep::FirstStage | MissingStep::Proxy => age >= SILENT_KERNEL,
         _ => age >= SILENT,
     };
-    let is_looping = gap != Gap::Root && machine.booting_for >= TOO_LONG;
+    let is_looping = gap != MissingStep::Root && machine.booting_for >= TOO_LONG;
     let pace = match (is_silent, is_looping) {
         (true, _) => Pace::Silent,
         (false, true) => Pace::Looping,
@@ -334,22 +340,24 @@ fn boot(machine: &MachineStatus, stage: BootStage) -> Finding<'_> {
     Finding::Booting(gap, pace)
 }
 
-fn gap(machine: &MachineStatus, stage: BootStage) -> Gap {
+fn gap(machine: &MachineStatus, stage: BootStage) -> MissingStep {
     match (stage, machine.last) {
-        (BootStage::Dhcp, _) if machine.other_file.is_some() => Gap::OtherFile,
-        (BootStage::Dhcp, Some(LastStep::PoolFull | LastStep::Nak | LastStep::Decline)) => Gap::Address,
-        (BootStage::Dhcp, Some(LastStep::Offer)) => Gap::Request,
-        (BootStage::Dhcp, Some(LastStep::ProxyOffer)) => Gap::Proxy,
-        (BootStage::Dhcp, _) if !machine.runs_ipxe() => Gap::Loader,
-        (BootStage::Dhcp | BootStage::Loader, _) => Gap::Script,
-        (BootStage::Kernel, _) if is_busy(machine) => Gap::Kernel,
-        (BootStage::Script, _) => Gap::Kernel,
-        (BootStage::FirstStage, _) if is_busy(machine) => Gap::FirstStageFile,
-        (BootStage::Kernel, _) if machine.has_signed_file() => Gap::FirstStage,
-        (BootStage::Kernel, _) => Gap::FirstStageFile,
-        (BootStage::FirstStage, Some(LastStep::Report)) => Gap::Node,
-        (BootStage::FirstStage, _) => Gap::FirstStage,
-        (BootStage::Node | BootStage::Running | BootStage::Foreign, _) => Gap::Root,
+        (BootStage::Dhcp, _) if machine.other_file.is_some() => MissingStep::OtherFile,
+        (BootStage::Dhcp, Some(LastStep::PoolFull | LastStep::Nak | LastStep::Decline)) => {
+            MissingStep::Address
+        }
+        (BootStage::Dhcp, Some(LastStep::Offer)) => MissingStep::Request,
+        (BootStage::Dhcp, Some(LastStep::ProxyOffer)) => MissingStep::Proxy,
+        (BootStage::Dhcp, _) if !machine.runs_ipxe() => MissingStep::Loader,
+        (BootStage::Dhcp | BootStage::Loader, _) => MissingStep::Script,
+        (BootStage::Kernel, _) if is_busy(machine) => MissingStep::Kernel,
+        (BootStage::Script, _) => MissingStep::Kernel,
+        (BootStage::FirstStage, _) if is_busy(machine) => MissingStep::FirstStageFile,
+        (BootStage::Kernel, _) if machine.has_signed_file() => MissingStep::FirstStage,
+        (BootStage::Kernel, _) => MissingStep::FirstStageFile,
+        (BootStage::FirstStage, Some(LastStep::Report)) => MissingStep::Node,
+        (BootStage::FirstStage, _) => MissingStep::FirstStage,
+        (BootStage::Node | BootStage::Running | BootStage::Foreign, _) => MissingStep::Root,
     }
 }
 
@@ -376,7 +384,7 @@ impl<'a> Finding<'a> {
             | Self::Sick { .. } => State::Misconfigured,
             Self::Waiting { .. } => State::Waiting,
             Self::Booting(_, Pace::Advancing) => State::Booting,
-            Self::Booting(Gap::Address, _) | Self::Booting(_, Pace::Looping) => State::Failed,
+            Self::Booting(MissingStep::Address, _) | Self::Booting(_, Pace::Looping) => State::Failed,
             Self::Booting(_, Pace::Silent) => State::Silent,
             Self::OtherArch
             | Self::Failed(_)
@@ -407,7 +415,7 @@ impl<'a> Finding<'a> {
             Self::Marked(_) => machine.marked_for,
             Self::Unreachable { .. } | Self::Sick { .. } | Self::FewHolders | Self::Rebooting => None,
             Self::Waiting { .. } if machine.has_run_since_revoked() => machine.offline_for,
-            Self::Booting(Gap::Root, Pace::Silent) => {
+            Self::Booting(MissingStep::Root, Pace::Silent) => {
                 machine.offline_for.into_iter().chain(machine.age).min()
             }
             Self::Booting(_, Pace::Advancing | Pace::Looping) => {

@@ -10,10 +10,10 @@ use serde::{Deserialize, Serialize};
 pub struct Boots {
     /// `NAME@VERSION`, or the local disk.
     pub image: String,
-    /// Why this one.
+    /// Why the machine boots this version.
     #[serde(flatten)]
     pub reason: Reason,
-    /// The same for people.
+    /// The reason as text for people.
     pub text: String,
 }
 

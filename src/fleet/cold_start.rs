@@ -19,7 +19,7 @@ const NAMES: usize = 60;
 pub struct Unbootable {
     /// The kind of the obstacle.
     pub obstacle: ObstacleKind,
-    /// Their names as ranges, shortened if necessary. The text is `machines` if the fabric has none yet.
+    /// The machines' names as ranges, shortened if necessary. The text is `machines` if the fabric has none yet.
     pub names: String,
     /// How many machines there are.
     pub count: usize,
@@ -45,7 +45,7 @@ pub(crate) fn note(obstacle: &Obstacle) -> String {
 
 /// Returns the section of `status`; nothing if all machines would boot.
 pub(crate) fn lines(all: &[Unbootable]) -> Vec<String> {
-    section(all.iter().map(|it| (it.names.clone(), it.note.as_str())))
+    section(all.iter().map(|unbootable| (unbootable.names.clone(), unbootable.note.as_str())))
 }
 
 /// Returns that section for some `machines`.

@@ -92,11 +92,14 @@ struct Parts<'a> {
 impl<'a> Parts<'a> {
     fn new(machines: &[&'a MachineStatus]) -> Self {
         let distinct = |is_operator: bool, key: fn(&'a MachineStatus) -> &'a str| {
-            let keys = machines.iter().filter(|it| it.is_operator() == is_operator).map(|it| key(it));
+            let keys = machines
+                .iter()
+                .filter(|machine| machine.is_operator() == is_operator)
+                .map(|machine| key(machine));
             sorted(keys.filter(|key| !key.is_empty()).collect::<BTreeSet<_>>().into_iter())
         };
         let labels = distinct(false, MachineStatus::label);
-        let racks = distinct(false, |it| it.rack.as_deref().unwrap_or_default());
+        let racks = distinct(false, |machine| machine.rack.as_deref().unwrap_or_default());
         let by_machine = labels.len() <= MAX_PARTS;
         let by_rack = !by_machine && racks.len() > 1;
         let mut names = Vec::new();

@@ -10,7 +10,7 @@ use operator::cold_start::Obstacle as BootObstacle;
 use serde::{Deserialize, Serialize};
 
 pub use crate::advice::{Cause, Command, is_plain};
-use crate::assess::{Finding, Findings, Gap};
+use crate::assess::{Finding, Findings, MissingStep};
 use crate::boots::Boots;
 use crate::facts::{BootStage, Facts, FaultKind, MachineStatus, Obstacle};
 use crate::text::explained::{cause_of, commands, reached};
@@ -71,12 +71,18 @@ pub fn explain(facts: &Facts, wanted: &str) -> Result<Explanation, String> {
     let address = wanted.parse::<Ipv4Addr>().ok();
     let ipv6 = wanted.parse::<Ipv6Addr>().ok();
     let latest = |is: &dyn Fn(&MachineStatus) -> bool| {
-        facts.machines.iter().filter(|it| is(it)).min_by_key(|it| (!it.online, it.age.unwrap_or(u64::MAX)))
+        facts
+            .machines
+            .iter()
+            .filter(|machine| is(machine))
+            .min_by_key(|machine| (!machine.online, machine.age.unwrap_or(u64::MAX)))
     };
-    let known = latest(&|it| it.id == wanted || Some(&it.id) == mac.as_ref())
-        .or_else(|| latest(&|it| it.name.as_ref().is_some_and(|name| name.eq_ignore_ascii_case(wanted))))
-        .or_else(|| latest(&|it| address.is_some() && it.address == address))
-        .or_else(|| latest(&|it| ipv6.is_some() && it.ipv6() == ipv6));
+    let known = latest(&|machine| machine.id == wanted || Some(&machine.id) == mac.as_ref())
+        .or_else(|| {
+            latest(&|machine| machine.name.as_ref().is_some_and(|name| name.eq_ignore_ascii_case(wanted)))
+        })
+        .or_else(|| latest(&|machine| address.is_some() && machine.address == address))
+        .or_else(|| latest(&|machine| ipv6.is_some() && machine.ipv6() == ipv6));
     match (known, &mac) {
         (Some(machine), _) => Ok(explanation(facts, machine)),
         (None, Some(mac)) => {
@@ -99,15 +105,17 @@ fn explanation(facts: &Facts, machine: &MachineStatus) -> Explanation {
     let mut described = Machine::assessed(machine, &findings, facts.now);
     described.detail = finding.detail(machine);
     let name = |address: Ipv4Addr| {
-        let owners = facts.machines.iter().filter(|it| it.address == Some(address));
-        owners.max_by_key(|it| it.online).map_or_else(|| address.to_string(), |it| it.label().to_owned())
+        let owners = facts.machines.iter().filter(|owner| owner.address == Some(address));
+        owners
+            .max_by_key(|owner| owner.online)
+            .map_or_else(|| address.to_string(), |owner| owner.label().to_owned())
     };
     let firewall = network_faults::firewall_of_server(&finding, machine, facts);
     let cannot_boot = matches!(shown.state(), State::Failed | State::Silent);
     let mut explanation = Explanation {
         now: facts.now,
         machine: described,
-        gap: gap(&finding),
+        gap: gap_keyword(&finding),
         reached: match shown {
             Finding::Marked(_) if has_failed => {
                 format!("{} Before that, it {}.", reached(&shown, machine), unmarked.note(machine))
@@ -154,14 +162,16 @@ fn explanation(facts: &Facts, machine: &MachineStatus) -> Explanation {
         BootObstacle::UndoneEntries => matches!(finding, Finding::Misconfigured(_)),
         _ => false,
     };
-    explanation.causes.splice(..0, machine.boot_obstacles().filter(|it| !is_known(it)).map(cause_of));
+    explanation
+        .causes
+        .splice(..0, machine.boot_obstacles().filter(|obstacle| !is_known(obstacle)).map(cause_of));
     addresses::add_cause(&mut explanation, &facts.addresses);
     explanation.causes.splice(..0, firewall);
     explanation.causes.splice(..0, network_faults::of_servers(&finding, machine, facts));
     explanation
 }
 
-fn gap(finding: &Finding<'_>) -> String {
+fn gap_keyword(finding: &Finding<'_>) -> String {
     let word = match finding {
         Finding::Operator
         | Finding::Marked(_)
@@ -193,16 +203,16 @@ fn gap(finding: &Finding<'_>) -> String {
             };
         }
         Finding::Booting(gap, _) => match gap {
-            Gap::Address => "offer",
-            Gap::Request | Gap::Proxy => "request",
-            Gap::OtherFile => "boot-file",
-            Gap::Loader => "loader",
-            Gap::Script => "script",
-            Gap::Kernel => "kernel",
-            Gap::FirstStageFile => "first-stage-file",
-            Gap::FirstStage => "first-stage",
-            Gap::Node => "node",
-            Gap::Root => "root",
+            MissingStep::Address => "offer",
+            MissingStep::Request | MissingStep::Proxy => "request",
+            MissingStep::OtherFile => "boot-file",
+            MissingStep::Loader => "loader",
+            MissingStep::Script => "script",
+            MissingStep::Kernel => "kernel",
+            MissingStep::FirstStageFile => "first-stage-file",
+            MissingStep::FirstStage => "first-stage",
+            MissingStep::Node => "node",
+            MissingStep::Root => "root",
         },
     };
     word.to_owned()

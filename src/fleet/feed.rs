@@ -101,7 +101,7 @@ pub struct FeedEvent {
     pub at: Time,
     /// The names of the machines, as ranges.
     pub names: String,
-    /// Their new state; `None` for an event of the node that answers.
+    /// The machines' new state; `None` for an event of the node that answers.
     pub state: Option<State>,
     /// What happened.
     pub text: String,
@@ -309,7 +309,7 @@ impl Changes {
     pub fn apply(&mut self, mut later: Self) {
         if !later.full {
             let mut machines: HashMap<String, Machine> =
-                self.machines.drain(..).map(|it| (it.id.clone(), it)).collect();
+                self.machines.drain(..).map(|machine| (machine.id.clone(), machine)).collect();
             for id in later.removed.drain(..) {
                 machines.remove(&id);
             }

@@ -1,11 +1,11 @@
-//! How many nodes have each image in use, and whether one computer could take it away.
+//! Counts the nodes that have each image in use, and finds the images that depend on a single computer.
 
 use serde::{Deserialize, Serialize};
 
 /// An image in use, and its copies.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ImageCopies {
-    /// Its name and version, and its architecture if the fabric has two.
+    /// The image's name and version, and its architecture if the fabric has two.
     pub image: String,
     /// The online nodes that say that they have its whole root.
     pub copies: usize,

@@ -76,7 +76,7 @@ pub enum State {
     Upgrading,
     /// The machine's system runs.
     Running,
-    /// The machine has started a foreign image or its local disk, so it runs no node.
+    /// The machine has started a third-party image or its local disk, so it runs no node.
     Foreign,
     /// An operator has switched the machine off, or said that it is off.
     Off,
@@ -134,21 +134,21 @@ impl State {
 /// A machine as all views show it. Empty fields are left out of its JSON.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Machine {
-    /// Its MAC address; if that is unknown, its name or the id of its node.
+    /// The machine's MAC address; if that is unknown, its name or the id of its node.
     pub id: String,
-    /// Its name.
+    /// The machine's name.
     #[serde(default, skip_serializing_if = "is_default")]
     pub name: String,
-    /// Its latest IPv4 address, or without IPv4 its number.
+    /// The machine's latest IPv4 address. Without IPv4, the number from which its IPv6 address follows.
     #[serde(default, skip_serializing_if = "is_default")]
     pub address: Option<Ipv4Addr>,
-    /// Its IPv6 address.
+    /// The machine's IPv6 address.
     #[serde(default, skip_serializing_if = "is_default")]
     pub ipv6: Option<Ipv6Addr>,
-    /// Whether it has no IPv4.
+    /// Whether the machine has no IPv4.
     #[serde(default, skip_serializing_if = "is_default")]
     pub ipv6_only: bool,
-    /// Its state.
+    /// The machine's state.
     pub state: State,
     /// When it came into this state or made its last step, if that is known.
     #[serde(default, skip_serializing_if = "is_default")]
@@ -178,25 +178,25 @@ pub struct Machine {
     /// The error in the machine's own words.
     #[serde(default, skip_serializing_if = "is_default")]
     pub detail: String,
-    /// Name and version of the image that it runs or loads.
+    /// Name and version of the image that the machine runs or loads.
     #[serde(default, skip_serializing_if = "is_default")]
     pub image: String,
-    /// Its architecture, if the fabric has two.
+    /// The machine's architecture, if the fabric has two.
     #[serde(default, skip_serializing_if = "is_default")]
     pub arch: Option<Arch>,
-    /// Whether it would boot another version now.
+    /// Whether the machine would boot another version now.
     #[serde(default, skip_serializing_if = "is_default")]
     pub behind: bool,
-    /// Its rack.
+    /// The machine's rack.
     #[serde(default, skip_serializing_if = "is_default")]
     pub rack: String,
-    /// Its groups.
+    /// The machine's groups.
     #[serde(default, skip_serializing_if = "is_default")]
     pub groups: Vec<String>,
-    /// What an operator has said about it.
+    /// The mark that an operator has set on the machine.
     #[serde(default, skip_serializing_if = "is_default")]
     pub mark: Option<Mark>,
-    /// The foreign image that it is to boot once, as `NAME@VERSION`.
+    /// The third-party image that it is to boot once, as `NAME@VERSION`.
     #[serde(default, skip_serializing_if = "is_default")]
     pub next_boot: String,
     /// The kinds of its node's faults, the worst first.
@@ -205,7 +205,7 @@ pub struct Machine {
     /// Why the machine would not boot after a power failure, and the remedy. The text follows the machine's name.
     #[serde(default, skip_serializing_if = "is_default")]
     pub cold_start: String,
-    /// Its configuration, unless it is an operator's computer or another DHCP client.
+    /// The machine's configuration, unless it is an operator's computer or another DHCP client.
     #[serde(default, skip_serializing_if = "is_default")]
     pub config: Option<ConfigStatus>,
 }
@@ -288,8 +288,10 @@ impl Machine {
 /// Returns all machines in the natural order of their names. Operators' computers that have left are no part of it.
 pub fn machines(facts: &Facts) -> Vec<Machine> {
     let findings = Findings::new(facts);
-    let present =
-        facts.machines.iter().filter(|it| it.online || !it.is_operator() || it.faults().next().is_some());
+    let present = facts
+        .machines
+        .iter()
+        .filter(|machine| machine.online || !machine.is_operator() || machine.faults().next().is_some());
     let mut all: Vec<_> = present.map(|machine| Machine::assessed(machine, &findings, facts.now)).collect();
     sort(&mut all);
     all

@@ -94,19 +94,19 @@ pub struct Overview {
 /// Machines that need a person for the same reason.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Problem {
-    /// Their state.
+    /// The machines' state.
     pub state: State,
-    /// What happened to them.
+    /// What happened to the machines.
     pub note: String,
-    /// Their names as ranges, shortened if necessary.
+    /// The machines' names as ranges, shortened if necessary.
     pub names: String,
     /// How many machines there are.
     pub count: usize,
     /// When the problem began for the first of the machines; `None` if that is not known.
     pub since: Option<Time>,
-    /// The id of one of them.
+    /// The id of one of the machines.
     pub machine: String,
-    /// That machine's own words.
+    /// The details that `machine` itself has reported.
     pub detail: String,
     /// The command that explains that machine.
     pub command: Command,
@@ -141,7 +141,11 @@ impl Overview {
             rollouts,
             images: facts.images.clone(),
             cold_start: facts.cold_start.iter().take(cold_start::MAX_LISTED).cloned().collect(),
-            unbootable_count: facts.machines.iter().filter(|it| it.boot_obstacles().next().is_some()).count(),
+            unbootable_count: facts
+                .machines
+                .iter()
+                .filter(|machine| machine.boot_obstacles().next().is_some())
+                .count(),
             boot_warnings: boot_warnings.chain(withheld::summary(&facts.machines)).collect(),
             waiting_for_site: facts.dhcp.waits_for_site,
             other_server: facts.dhcp.rival,
@@ -164,7 +168,9 @@ impl Overview {
 
 fn count_faults(machines: &[&Machine]) -> BTreeMap<String, usize> {
     let mut counts = BTreeMap::new();
-    for kind in machines.iter().filter(|it| it.state != State::Repair).flat_map(|it| &it.faults) {
+    for kind in
+        machines.iter().filter(|machine| machine.state != State::Repair).flat_map(|machine| &machine.faults)
+    {
         *counts.entry(kind.clone()).or_default() += 1;
     }
     counts

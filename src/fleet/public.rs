@@ -1,4 +1,4 @@
-//! What everybody may read of the facts: the state of machines, without the output of their programs.
+//! Reduces the facts to what everybody may read: the state of machines, without the output of their programs.
 //!
 //! That output can quote a file of the configuration or of a root.
 

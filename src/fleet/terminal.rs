@@ -78,7 +78,7 @@ pub fn summary(
     let mut lines = vec![sentence.to_owned()];
     lines.extend(ranges(machines));
     let problems = problems(machines);
-    let count = conflicts.len() + problems.iter().map(|it| it.count).sum::<usize>();
+    let count = conflicts.len() + problems.iter().map(|problem| problem.count).sum::<usize>();
     if count > 0 {
         lines.push(format!("\nneeds a person ({count})"));
     }

@@ -281,7 +281,11 @@ fn a_machine_shows_when_it_booted_as_long_as_it_is_up() {
 fn explain_does_not_suggest_to_reboot_the_last_holder_of_an_image() {
     let reboots = |conditions| {
         let facts = facts([MachineStatus { conditions, ..running(1) }]);
-        explain(&facts, "n01").unwrap().commands.iter().any(|it| it.line == "sudo bootfabric reboot n01")
+        explain(&facts, "n01")
+            .unwrap()
+            .commands
+            .iter()
+            .any(|command| command.line == "sudo bootfabric reboot n01")
     };
     assert!(reboots(vec![Condition::Behind]) && !reboots(vec![Condition::Behind, Condition::HasLastCopy]));
 }
@@ -464,7 +468,7 @@ fn a_reader_gets_only_changes_and_time_alone_is_none() {
     let next = feed.changes(Some(first.cursor));
     assert_eq!((next.full, next.machines.len(), next.removed), (false, 1, vec![gone]));
     assert_eq!(
-        next.events.iter().map(|it| format!("{} {}", it.names, it.text)).collect::<Vec<_>>(),
+        next.events.iter().map(|event| format!("{} {}", event.names, event.text)).collect::<Vec<_>>(),
         ["n01 went down"]
     );
     for foreign in ["8-1", "7-99"] {
@@ -562,15 +566,18 @@ fn every_fault_needs_a_person_on_a_machine_and_on_an_operators_computer() {
         for machine in [running(1), operator.clone()] {
             let facts = facts([with_fault(kind, machine), running(2)]);
             let overview = overview(&facts);
-            let problems: Vec<_> =
-                overview.problems.iter().map(|it| (it.names.as_str(), it.note.as_str())).collect();
+            let problems: Vec<_> = overview
+                .problems
+                .iter()
+                .map(|problem| (problem.names.as_str(), problem.note.as_str()))
+                .collect();
             let port = if kind == FaultKind::Blocked { " on port 80" } else { "" };
             let note = format!("{}{port}", faults::note(kind));
             assert_eq!(problems, [("n01", note.as_str())]);
             assert_eq!(overview.faults, [(kind.name().to_owned(), 1)].into());
             let explained = explain(&facts, "n01").unwrap();
             assert_eq!(explained.machine.faults, [kind.name()]);
-            assert!(explained.causes.iter().any(|it| it.cause == faults::cause(kind).0), "{kind:?}");
+            assert!(explained.causes.iter().any(|listed| listed.cause == faults::cause(kind).0), "{kind:?}");
         }
     }
 }
@@ -581,7 +588,7 @@ fn only_a_fault_that_harms_boots_comes_before_an_error_of_the_configuration() {
     for (kind, gap) in [(FaultKind::StoreFull, "store-full"), (FaultKind::Repaired, "configuration")] {
         let explained = explain(&facts([with_fault(kind, broken.clone())]), "n01").unwrap();
         assert_eq!(explained.gap, gap);
-        assert!(explained.causes.iter().any(|it| it.cause == faults::cause(kind).0));
+        assert!(explained.causes.iter().any(|listed| listed.cause == faults::cause(kind).0));
     }
 }
 
@@ -659,7 +666,7 @@ fn only_a_fabric_with_a_prefix_has_the_causes_of_ipv6() {
         for (has_ipv6, ipv6_only) in [(false, false), (true, false), (true, true)] {
             let dhcp = DhcpFacts { has_ipv6, ipv6_only, ..DhcpFacts::default() };
             let explained = explain(&Facts { dhcp, ..facts([machine.clone()]) }, &machine.id).unwrap();
-            let routers = explained.causes.iter().filter(|it| it.cause.contains("flag M")).count();
+            let routers = explained.causes.iter().filter(|cause| cause.cause.contains("flag M")).count();
             assert_eq!(routers, usize::from(has_ipv6), "{explained:?}");
             assert_eq!(explained.machine.detail == "it chose another server", machine.failure.is_some());
         }

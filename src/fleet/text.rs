@@ -1,4 +1,4 @@
-//! The words about machines. Rules decide by kinds, so any sentence here can change.
+//! The messages about machines. The logic depends only on enums, never on these texts, so any sentence here can change.
 
 pub(crate) mod causes;
 pub mod config;

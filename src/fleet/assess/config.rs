@@ -13,7 +13,7 @@ use crate::facts::{BootStage, ConfigProgress, MachineStatus, ProblemKind};
 pub enum ConfigState {
     /// The machine runs the configuration.
     Done,
-    /// The same, but a part takes effect at the next boot.
+    /// The machine runs the configuration, but a part takes effect at the next boot.
     NeedsReboot,
     /// The machine has applied the configuration, and somebody has changed a part since.
     Differs,
@@ -27,7 +27,7 @@ pub enum ConfigState {
     Offline,
     /// The machine has a later configuration, which is not active yet.
     InWaves,
-    /// The machine runs a foreign image, which takes no configuration.
+    /// The machine runs a third-party image, which takes no configuration.
     Foreign,
 }
 
@@ -48,7 +48,7 @@ pub struct ConfigStatus {
     /// Whether a change waits for a reboot.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub needs_reboot: bool,
-    /// Those changes, if the machine has named them.
+    /// The changes that wait for a reboot, if the machine has named them.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub reboot_reason: Option<String>,
     /// The entries that somebody has changed on the machine.

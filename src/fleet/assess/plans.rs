@@ -1,4 +1,4 @@
-//! The part of each assessment that the plans of commands and the check of the cold start read.
+//! Converts assessed machines to the form that the planners of commands and the cold start check read.
 
 use operator::machines::{Machine, Stage};
 

@@ -5,39 +5,39 @@ use super::{Obstacle, Symptom};
 /// One thing that a node knows about a machine.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Condition {
-    /// It has asked a member to be admitted with this id.
+    /// The machine has asked a member to be admitted with this id.
     AwaitsAdmission(String),
-    /// Members do not vouch for it, for this reason.
+    /// Members do not vouch for the machine, for this reason.
     NotVouchedFor(model::identity::voucher::Refusal),
-    /// Its key will not last until its next boot. The text has the reason and the remedy.
+    /// The machine's key will not last until its next boot. The text has the reason and the remedy.
     CannotKeepKey(String),
-    /// Something keeps a neighbour from reaching its node. The text says what the neighbour has found.
+    /// Something keeps a neighbour from reaching the machine's node. The text says what the neighbour has found.
     Unreachable(Obstacle, String),
-    /// Its node has a fault. The worst one is the first in the list.
+    /// The machine's node has a fault. The worst one is the first in the list.
     Fault(Symptom),
-    /// There is no release for it, for this reason.
+    /// There is no release for the machine, for this reason.
     NoRelease(String),
-    /// Its image has no release for its architecture.
+    /// The machine's image has no release for its architecture.
     OtherArch,
-    /// It would boot another release now.
+    /// The machine would boot another release now.
     Behind,
-    /// It reboots again and again, and has done so this many times in a row.
+    /// The machine reboots again and again, and has done so this many times in a row.
     RebootsOften(u8),
-    /// It has the only copy of an image in use.
+    /// The machine has the only copy of an image in use.
     HasLastCopy,
-    /// Its node is online, and boots no machines.
+    /// The machine's node is online, and boots no machines.
     NotServing,
-    /// It only caches its root, and too few nodes keep all of that.
+    /// The machine only caches its root, and too few nodes keep all of that.
     FewHolders,
     /// No node has the root of the image that it runs or loads.
     ImageLost,
     /// Changes of its configuration wait for a reboot. The text names them, unless its state had no room for that.
     NeedsReboot(Option<String>),
-    /// Somebody has changed what its configuration sets.
+    /// Somebody has changed what the machine's configuration sets.
     Differs(model::drift::Drift),
-    /// It had a mark, which a boot has ended or may have ended.
+    /// The machine had a mark, which a boot has ended or may have ended.
     MarkHasEnded,
-    /// It is neither listed nor accepted, and so does not get these things.
+    /// The machine is neither listed nor accepted, and so does not get these things.
     Unknown(Vec<operator::cold_start::Withheld>),
     /// Something would keep it from booting after a power failure.
     WouldNotBoot(operator::cold_start::Obstacle),

@@ -23,13 +23,13 @@ pub enum Reason {
 /// A machine or a device that does not have its fixed address. Field names are an interface.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Difference {
-    /// Its name.
+    /// The host's name.
     pub name: String,
-    /// Its MAC address; empty if its own address is not known.
+    /// The host's MAC address; empty if its own address is not known.
     pub mac: String,
-    /// Whether it is a switch, a PDU or a BMC.
+    /// Whether the host is a switch, a PDU or a BMC.
     pub device: bool,
-    /// Its fixed address.
+    /// The host's fixed address.
     pub configured: Ipv4Addr,
     /// The address that it has; `None` if only the `holder` is known.
     pub observed: Option<Ipv4Addr>,

@@ -25,7 +25,7 @@ pub struct Failure {
 /// The kinds of failures. Nodes send them to each other: add variants at the end.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub enum FailureKind {
-    /// A stage has broken off: DHCP got no answer, a transfer ended early, or a foreign image did not start.
+    /// A stage has broken off: DHCP got no answer, a transfer ended early, or a third-party image did not start.
     Broken,
     /// The node does not have the file of a stage.
     Refused,

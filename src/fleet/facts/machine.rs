@@ -23,25 +23,25 @@ use super::{
 /// All texts may come from anybody on the switch.
 #[derive(Debug, Clone, Default)]
 pub struct MachineStatus {
-    /// Its MAC address; if that is unknown, its name or the id of its node.
+    /// The machine's MAC address; if that is unknown, its name or the id of its node.
     pub id: String,
-    /// Its name.
+    /// The machine's name.
     pub name: Option<String>,
     /// Whether the configuration lists it.
     pub listed: bool,
-    /// Whether the configuration gives it a BMC.
+    /// Whether the configuration gives the machine a BMC.
     pub has_bmc: bool,
-    /// Its rack.
+    /// The machine's rack.
     pub rack: Option<String>,
-    /// Its groups.
+    /// The machine's groups.
     pub groups: Vec<String>,
-    /// Its latest IPv4 address, or without IPv4 its number.
+    /// The machine's latest IPv4 address. Without IPv4, the number from which its IPv6 address follows.
     pub address: Option<Ipv4Addr>,
     /// The kinds of addresses that it has.
     pub families: Families,
-    /// The version that it runs or loads.
+    /// The version that the machine runs or loads.
     pub system: Option<System>,
-    /// Its architecture, if that is known and the fabric has two.
+    /// The machine's architecture, if that is known and the fabric has two.
     pub arch: Option<Arch>,
     /// Whether its node is online.
     pub online: bool,
@@ -63,9 +63,9 @@ pub struct MachineStatus {
     pub is_u_boot: bool,
     /// Seconds from its first attempt to boot until its state was written.
     pub booting_for: u64,
-    /// Seconds since its kernel started; `None` unless its system runs and reports that.
+    /// Seconds since the machine's kernel started; `None` unless its system runs and reports that.
     pub uptime: Option<u64>,
-    /// Its last failure, which may be one of an earlier attempt to boot.
+    /// The machine's last failure, which may be one of an earlier attempt to boot.
     pub failure: Option<Failure>,
     /// The MAC address of the other node that has seen its last step.
     pub seen_by: Option<String>,
@@ -83,13 +83,13 @@ pub struct MachineStatus {
     pub has_risky_entries: bool,
     /// How far it has applied those settings.
     pub config: ConfigProgress,
-    /// What an operator has said about it, unless a boot has ended that.
+    /// The mark that an operator has set on the machine, unless a boot has ended that.
     pub mark: Option<Mark>,
     /// Seconds since its mark was signed, by two clocks that may differ; `None` if that is not known.
     pub marked_for: Option<u64>,
-    /// The foreign image that it is to boot once.
+    /// The third-party image that it is to boot once.
     pub next_boot: Option<String>,
-    /// The foreign image that the configuration gives it.
+    /// The third-party image that the configuration gives it.
     pub foreign_image: Option<String>,
     /// What it boots next; `None` if there is nothing, or that is not known yet.
     pub boots: Option<Boot>,

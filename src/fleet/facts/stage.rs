@@ -22,7 +22,7 @@ pub enum BootStage {
     Node,
     /// The machine's own init has started.
     Running,
-    /// The machine has started a foreign image, or its local disk.
+    /// The machine has started a third-party image, or its local disk.
     Foreign,
 }
 
@@ -112,7 +112,7 @@ impl BootStage {
 /// A boot file that another DHCP server gives a machine. Nodes send it to each other.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct OtherFile {
-    /// That server.
+    /// The address of the other DHCP server.
     pub server: Ipv4Addr,
     /// The name of the file; empty for a boot menu.
     pub name: String,

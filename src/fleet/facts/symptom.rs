@@ -125,7 +125,7 @@ impl Impact {
 /// A fault as people see it.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Symptom {
-    /// Its kind.
+    /// The kind of the fault.
     pub kind: FaultKind,
     /// What was found.
     pub detail: String,

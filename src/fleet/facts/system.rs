@@ -44,7 +44,7 @@ pub enum ProblemKind {
     Retrying(u16),
     /// Entries have cut the machine off, so it has undone them.
     UndoneEntries,
-    /// The same for a change of `network`.
+    /// A change of `network` has cut the machine off, so it has undone the change.
     UndoneNetwork,
     /// A filesystem of the machine is full.
     NoSpace,

@@ -2,7 +2,7 @@
 
 use super::faults;
 use crate::advice::Cause;
-use crate::assess::{Finding, Gap, Pace};
+use crate::assess::{Finding, MissingStep, Pace};
 use crate::facts::{
     BootStage, Condition, DhcpFacts, Failure, FailureKind, FaultKind, LastStep, MachineStatus, Obstacle,
     ProblemKind,
@@ -411,8 +411,8 @@ pub(crate) fn of(
         Finding::StuckInRollout(..) => vec![ROLLOUT],
         Finding::Rebooting => REBOOTING.to_vec(),
         Finding::Failed(failure) => of_failure(failure),
-        Finding::Booting(Gap::Script, _) if dhcp.ipv6_only => {
-            [ignored(machine, dhcp), OVER_IPV6.to_vec(), of_gap(Gap::Script, machine)].concat()
+        Finding::Booting(MissingStep::Script, _) if dhcp.ipv6_only => {
+            [ignored(machine, dhcp), OVER_IPV6.to_vec(), of_gap(MissingStep::Script, machine)].concat()
         }
         Finding::Booting(gap, _) => [ignored(machine, dhcp), of_gap(gap, machine)].concat(),
     };
@@ -420,7 +420,9 @@ pub(crate) fn of(
         texts.extend(OVER_IPV6);
     }
     // The finding names one fault at most. A revoked or blocked node has its causes already.
-    for fault in machine.faults().filter(|it| !matches!(it.kind, FaultKind::Revoked | FaultKind::Blocked)) {
+    for fault in
+        machine.faults().filter(|fault| !matches!(fault.kind, FaultKind::Revoked | FaultKind::Blocked))
+    {
         let text = faults::cause(fault.kind);
         if fault.remedy.is_none() && !texts.contains(&text) {
             texts.push(text);
@@ -431,7 +433,8 @@ pub(crate) fn of(
         let is_uefi = machine.has_class("uefi-") && !texts.contains(&SECURE_BOOT);
         let restarts = [LOOPING].into_iter().chain(is_uefi.then_some(SECURE_BOOT));
         // The boot script too repeats its steps, until a node sends the kernel.
-        let may_queue = matches!(finding, Finding::Booting(Gap::Kernel | Gap::FirstStageFile, _));
+        let may_queue =
+            matches!(finding, Finding::Booting(MissingStep::Kernel | MissingStep::FirstStageFile, _));
         texts = if may_queue {
             texts.into_iter().chain(restarts).collect()
         } else {
@@ -499,7 +502,7 @@ pub(crate) fn recent_boot(finding: &Finding<'_>, machine: &MachineStatus) -> Opt
 /// Whether the firmware or iPXE may have got no address.
 fn may_lack_address(finding: &Finding<'_>) -> bool {
     match finding {
-        Finding::Unseen | Finding::Booting(Gap::Request | Gap::Script, _) => true,
+        Finding::Unseen | Finding::Booting(MissingStep::Request | MissingStep::Script, _) => true,
         Finding::Failed(failure) => failure.stage() == Some(BootStage::Dhcp),
         _ => false,
     }
@@ -558,9 +561,9 @@ fn unanswered(machine: &MachineStatus, dhcp: DhcpFacts) -> Vec<Text> {
 
 /// Returns the operator's decisions that keep nodes from answering this machine, even in the middle of a boot.
 fn ignored(machine: &MachineStatus, dhcp: DhcpFacts) -> Vec<Text> {
-    let is_stranger = dhcp.listed_only && !machine.listed;
+    let is_ignored = dhcp.listed_only && !machine.listed;
     let listed_only = if dhcp.defers_to_fabric { DEFERS_TO_FABRIC } else { LISTED_ONLY };
-    dhcp.is_stopped.then_some(STOPPED).into_iter().chain(is_stranger.then_some(listed_only)).collect()
+    dhcp.is_stopped.then_some(STOPPED).into_iter().chain(is_ignored.then_some(listed_only)).collect()
 }
 
 fn of_failure(failure: &Failure) -> Vec<Text> {
@@ -580,24 +583,28 @@ fn of_failure(failure: &Failure) -> Vec<Text> {
     }
 }
 
-fn of_gap(gap: Gap, machine: &MachineStatus) -> Vec<Text> {
+fn of_gap(gap: MissingStep, machine: &MachineStatus) -> Vec<Text> {
     // The class may be unknown.
     let if_uefi = (!machine.has_class("bios-")).then_some(SECURE_BOOT);
     match gap {
-        Gap::Address if machine.last == Some(LastStep::PoolFull) => vec![POOL_FULL],
-        Gap::Address => vec![ADDRESS_TAKEN],
-        Gap::Request => NO_REQUEST.to_vec(),
-        Gap::Proxy | Gap::OtherFile => PROXY.to_vec(),
-        Gap::Loader => NO_LOADER.to_vec(),
-        Gap::Script if machine.stage != Some(BootStage::Loader) => vec![HTTP_BLOCKED],
-        Gap::Script => if_uefi.into_iter().chain([LOADER_HANGS]).collect(),
-        Gap::Kernel => vec![BUSY, NO_KERNEL, HTTP_BLOCKED],
-        Gap::FirstStageFile => [NO_MEMORY_TO_LOAD, BAD_LINK, BUSY].into_iter().chain(if_uefi).collect(),
-        Gap::FirstStage if machine.has_signed_file() => [&[SECURE_BOOT][..], &NO_FIRST_STAGE].concat(),
-        Gap::FirstStage => NO_FIRST_STAGE.into_iter().chain(if_uefi).collect(),
-        Gap::Node => vec![SWARM_BLOCKED, CRASHED],
-        Gap::Root if machine.online && machine.has(&Condition::ImageLost) => vec![NO_HOLDER],
-        Gap::Root if machine.online => vec![SLOW_ROOT],
-        Gap::Root => vec![CRASHED],
+        MissingStep::Address if machine.last == Some(LastStep::PoolFull) => vec![POOL_FULL],
+        MissingStep::Address => vec![ADDRESS_TAKEN],
+        MissingStep::Request => NO_REQUEST.to_vec(),
+        MissingStep::Proxy | MissingStep::OtherFile => PROXY.to_vec(),
+        MissingStep::Loader => NO_LOADER.to_vec(),
+        MissingStep::Script if machine.stage != Some(BootStage::Loader) => vec![HTTP_BLOCKED],
+        MissingStep::Script => if_uefi.into_iter().chain([LOADER_HANGS]).collect(),
+        MissingStep::Kernel => vec![BUSY, NO_KERNEL, HTTP_BLOCKED],
+        MissingStep::FirstStageFile => {
+            [NO_MEMORY_TO_LOAD, BAD_LINK, BUSY].into_iter().chain(if_uefi).collect()
+        }
+        MissingStep::FirstStage if machine.has_signed_file() => {
+            [&[SECURE_BOOT][..], &NO_FIRST_STAGE].concat()
+        }
+        MissingStep::FirstStage => NO_FIRST_STAGE.into_iter().chain(if_uefi).collect(),
+        MissingStep::Node => vec![SWARM_BLOCKED, CRASHED],
+        MissingStep::Root if machine.online && machine.has(&Condition::ImageLost) => vec![NO_HOLDER],
+        MissingStep::Root if machine.online => vec![SLOW_ROOT],
+        MissingStep::Root => vec![CRASHED],
     }
 }

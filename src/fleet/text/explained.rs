@@ -1,4 +1,4 @@
-//! The words of an explanation: how far a machine came, and the commands that help.
+//! The texts of `explain`: how far a machine came, and the commands that help.
 
 use operator::cold_start::Obstacle as BootObstacle;
 use operator::marks::{Kind, Mark};
@@ -6,7 +6,7 @@ use rollout::Proof;
 
 use super::rollout_summary;
 use crate::advice::{Cause, Command, command_name};
-use crate::assess::{Finding, Gap, Pace};
+use crate::assess::{Finding, MissingStep, Pace};
 use crate::facts::{BootStage, Condition, ConfigProblem, Failure, MachineStatus, ProblemKind};
 
 pub(crate) fn cause_of(obstacle: &BootObstacle) -> Cause {
@@ -102,29 +102,29 @@ pub(crate) fn reached(finding: &Finding<'_>, machine: &MachineStatus) -> String 
             None => return format!("Its first stage runs, and tries the phase `{step}` again and again."),
         },
         Finding::Booting(gap, _) => match gap {
-            Gap::Address => "It asked for an address over DHCP, and has none.",
-            Gap::Request => "A node offered it an address. No DHCP REQUEST followed.",
-            Gap::Proxy => {
+            MissingStep::Address => "It asked for an address over DHCP, and has none.",
+            MissingStep::Request => "A node offered it an address. No DHCP REQUEST followed.",
+            MissingStep::Proxy => {
                 "A node offered it a boot file; another server assigns the addresses. Nothing followed."
             }
-            Gap::OtherFile => {
+            MissingStep::OtherFile => {
                 "A node offered it a boot file, and so did another DHCP server. It has not loaded the node's."
             }
-            Gap::Loader => "It has an address. It has not loaded the loader.",
-            Gap::Script if machine.stage == Some(BootStage::Loader) => {
+            MissingStep::Loader => "It has an address. It has not loaded the loader.",
+            MissingStep::Script if machine.stage == Some(BootStage::Loader) => {
                 "It loaded the loader. The loader has not asked for an address or for the boot script."
             }
-            Gap::Script => "iPXE runs, and has an address. It has not loaded the boot script.",
-            Gap::Kernel => "It loaded the boot script. It has not loaded the kernel.",
-            Gap::FirstStageFile => "It loaded the kernel. It has not loaded the first stage.",
-            Gap::FirstStage if machine.has_signed_file() => {
+            MissingStep::Script => "iPXE runs, and has an address. It has not loaded the boot script.",
+            MissingStep::Kernel => "It loaded the boot script. It has not loaded the kernel.",
+            MissingStep::FirstStageFile => "It loaded the kernel. It has not loaded the first stage.",
+            MissingStep::FirstStage if machine.has_signed_file() => {
                 "It loaded boot.efi, with kernel and first stage. The first stage has not reached the network."
             }
-            Gap::FirstStage => {
+            MissingStep::FirstStage => {
                 "It loaded kernel and first stage. The first stage has not reached the network."
             }
-            Gap::Node => "Its first stage runs. Its node has not joined the fabric.",
-            Gap::Root => "Its node joined the fabric to download the root. Its init has not started.",
+            MissingStep::Node => "Its first stage runs. Its node has not joined the fabric.",
+            MissingStep::Root => "Its node joined the fabric to download the root. Its init has not started.",
         },
     };
     text.to_owned()

@@ -1,4 +1,4 @@
-//! The words for each fault of a node: its note, its likely cause, and the remedy.
+//! The texts for each fault of a node: its note, its likely cause, and the remedy.
 
 use crate::facts::FaultKind;
 

@@ -1,11 +1,11 @@
-//! The few words for each finding, and what the machine itself has said about it.
+//! The short note for each finding, and the details that the machine itself has reported.
 
 use operator::marks::{Kind, Mark};
 use rollout::State as Step;
 
 use super::{faults, withheld};
 use crate::addresses::{self, Difference};
-use crate::assess::{Finding, Gap, Pace, is_busy};
+use crate::assess::{Finding, MissingStep, Pace, is_busy};
 use crate::facts::{
     BootStage, Condition, ConfigProblem, ConfigProgress, FaultKind, MachineStatus, Obstacle, ProblemKind,
 };
@@ -64,10 +64,10 @@ impl Finding<'_> {
             Self::Waiting { .. } => "asked to be admitted",
             Self::Booting(_, Pace::Advancing) if is_busy(machine) => "waiting for a busy node",
             Self::Booting(..) if is_busy(machine) => "waited too long for busy nodes",
-            Self::Booting(Gap::Kernel | Gap::FirstStageFile, Pace::Looping) => {
+            Self::Booting(MissingStep::Kernel | MissingStep::FirstStageFile, Pace::Looping) => {
                 "tried too long to load the kernel"
             }
-            Self::Booting(Gap::OtherFile, _) if let Some(file) = &machine.other_file => {
+            Self::Booting(MissingStep::OtherFile, _) if let Some(file) = &machine.other_file => {
                 return format!("got {file}");
             }
             Self::Booting(gap, Pace::Advancing) => gap.awaited(),
@@ -126,7 +126,7 @@ impl Finding<'_> {
     }
 }
 
-impl Gap {
+impl MissingStep {
     /// Says what a machine does that is still on time.
     fn awaited(self) -> &'static str {
         match self {

@@ -128,7 +128,9 @@ fn machine_lines(known: &RolloutStatus) -> Vec<String> {
 
 /// Says what the operator can do.
 fn remedies(known: &RolloutStatus) -> Vec<String> {
-    let is_stuck = |it: &&RolloutMachine| known.is_stuck(it) || (it.earlier && !it.online && !it.skipped);
+    let is_stuck = |machine: &&RolloutMachine| {
+        known.is_stuck(machine) || (machine.earlier && !machine.online && !machine.skipped)
+    };
     let skip = |machine| format!("`bootfabric rollout skip {0}` continues without {0}", name(machine));
     let mut lines: Vec<String> = known.machines.iter().filter(is_stuck).map(skip).collect();
     if known.machines.iter().any(RolloutMachine::cannot_resume) {
@@ -184,15 +186,20 @@ fn remedies_in_reboot(known: &RolloutStatus) -> Vec<String> {
 fn remedies_for_image(known: &RolloutStatus) -> Vec<String> {
     let Rollout { image, from, action, .. } = &known.rollout;
     let mut lines = Vec::new();
-    let has_failed = |it: &RolloutMachine| {
-        known.is_stuck(it) && (it.state == State::Returned || it.unhealthy || it.is_down())
+    let has_failed = |machine: &RolloutMachine| {
+        known.is_stuck(machine)
+            && (machine.state == State::Returned || machine.unhealthy || machine.is_down())
     };
     if !known.rollout.can_return() && known.machines.iter().any(has_failed) {
         let command = release_for_all(&format!("{image}@VERSION"));
         lines.push(format!("`{command}` gives all machines another version at their next boot"));
     }
     if *action == Action::Finished {
-        let behind = known.machines.iter().filter(|it| !it.state.is_done() && !is_taken_over(it)).count();
+        let behind = known
+            .machines
+            .iter()
+            .filter(|machine| !machine.state.is_done() && !is_taken_over(machine))
+            .count();
         if behind > 0 {
             lines.push(format!("{behind} did not complete it: `bootfabric rollout log` names them"));
         }
@@ -309,7 +316,7 @@ pub fn describe(known: &RolloutStatus, machine: &RolloutMachine) -> String {
     format!("{state}{why}{busy}")
 }
 
-/// The same in a few words, for the summary of the fabric.
+/// Describes the machine's step in a few words, for the summary of the fabric.
 pub(crate) fn step(status: &RolloutStatus, machine: &RolloutMachine) -> String {
     let state = match machine.state {
         _ if machine.unhealthy => "unhealthy".to_owned(),

@@ -85,8 +85,11 @@ fn summary(status: &RolloutStatus) -> RolloutSummary {
         }
         RolloutVerdict::NeedsAttention => RolloutState::Stuck,
     };
-    let mut open: Vec<_> =
-        status.machines.iter().filter(|it| status.is_pending(it) || status.is_stuck(it)).collect();
+    let mut open: Vec<_> = status
+        .machines
+        .iter()
+        .filter(|machine| status.is_pending(machine) || status.is_stuck(machine))
+        .collect();
     open.sort_by_key(|machine| (!status.is_stuck(machine), !machine.is_down(), !machine.state.is_done()));
     let stuck = open.iter().filter(|machine| status.is_stuck(machine)).count();
     let down = open.iter().filter(|machine| machine.is_down() && !status.is_stuck(machine)).count();
@@ -136,7 +139,11 @@ fn summary(status: &RolloutStatus) -> RolloutSummary {
         down,
         stuck,
         why,
-        next: open.iter().take(MAX_NEXT).map(|it| (name(it).to_owned(), step(status, it))).collect(),
+        next: open
+            .iter()
+            .take(MAX_NEXT)
+            .map(|machine| (name(machine).to_owned(), step(status, machine)))
+            .collect(),
         commands,
     }
 }

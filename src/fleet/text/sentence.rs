@@ -28,7 +28,7 @@ const WAITING_FOR_SITE: &str = "Machines wait for the site's DHCP server, which 
 
 /// Says how many of all `machines` are up, and what needs a person.
 pub(crate) fn of_fabric(facts: &Facts, machines: &[&Machine], rollouts: &[RolloutSummary]) -> String {
-    let knows_none = machines.iter().all(|it| matches!(it.state, State::Operator | State::Unseen));
+    let knows_none = machines.iter().all(|machine| matches!(machine.state, State::Operator | State::Unseen));
     let sentence = with_lost_images(sentence(machines, rollouts, facts.dhcp.no_responder), &facts.images);
     let sentence = with_conflicts(with_devices(sentence, &facts.addresses), &facts.conflicts);
     let mut sentence = with_unbootable(sentence, &facts.cold_start);
@@ -142,9 +142,12 @@ fn with_clauses(
         1 => clauses.push("1 more needs a person".to_owned()),
         more => clauses.push(format!("{more} more need a person")),
     }
-    let halted = rollouts.iter().filter(|it| matches!(it.state, RolloutState::Stuck | RolloutState::Paused));
+    let halted =
+        rollouts.iter().filter(|rollout| matches!(rollout.state, RolloutState::Stuck | RolloutState::Paused));
     clauses.extend(
-        halted.take(MAX_CLAUSES).map(|it| format!("the rollout of {} is {}", it.scope, it.state.name())),
+        halted
+            .take(MAX_CLAUSES)
+            .map(|rollout| format!("the rollout of {} is {}", rollout.scope, rollout.state.name())),
     );
     if no_responder {
         clauses.push("no node boots machines".to_owned());
@@ -172,7 +175,7 @@ fn with_clauses(
 
 /// Adds the devices among the `differences` to the sentence about a fabric. It names the machines already.
 fn with_devices(sentence: String, differences: &[Difference]) -> String {
-    let devices: Vec<_> = differences.iter().filter(|it| it.device).collect();
+    let devices: Vec<_> = differences.iter().filter(|difference| difference.device).collect();
     let start = sentence.trim_end_matches('.');
     match devices.as_slice() {
         [] => sentence,

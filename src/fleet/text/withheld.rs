@@ -1,4 +1,4 @@
-//! The words for an unknown machine that does not get all that unlisted machines are given.
+//! The texts that say what an unknown machine does not get until an operator lists or accepts it.
 
 use config::configuration::names::fold_within;
 use operator::cold_start::Withheld;
