@@ -35,7 +35,7 @@ pub struct Waves<'a> {
     pub rollout: &'a Rollout,
     /// The settings that the waves are about, also if they are the way back.
     pub candidate: Candidate,
-    /// Their generation, and that of their base.
+    /// The generations of the candidate and of its base.
     pub generations: Generations,
     is_back: bool,
 }
