@@ -47,7 +47,7 @@ pub struct Machine {
 pub struct MassBoot {
     /// The download of the root. Its clock starts just before the first machine joins.
     scenario: Scenario,
-    /// That moment, in microseconds since power-on.
+    /// When the clock of `scenario` starts, in microseconds since power-on.
     offset: u64,
     machine: Machine,
     boots: Boots,

@@ -74,7 +74,7 @@ pub struct Daemon {
     /// Held while the power or the cables of nodes change.
     powering: ReentrantMutex<()>,
     /// The network of the BMCs, if there are any.
-    management: OnceLock<bmcs::Management>,
+    management: OnceLock<bmcs::ManagementNetwork>,
     /// What the site has seen, if there is one.
     site: Mutex<Report>,
 }
@@ -82,7 +82,7 @@ pub struct Daemon {
 /// A host or machine.
 #[derive(Clone, Default)]
 struct Node {
-    on: Option<On>,
+    on: Option<RunningNode>,
     /// Index of the first event since it was powered on.
     since: u64,
     /// The variables of its UEFI, which survive a power cycle.
@@ -92,7 +92,7 @@ struct Node {
 }
 
 #[derive(Clone)]
-enum On {
+enum RunningNode {
     Host(RunningHost),
     Machine(Machine),
 }
@@ -105,7 +105,7 @@ struct RunningHost {
     processes: Vec<Process>,
 }
 
-impl On {
+impl RunningNode {
     fn ports(&self) -> Vec<Port> {
         match self {
             Self::Host(running) => running.ports.clone(),
@@ -203,7 +203,7 @@ impl Daemon {
         self.switches.get(name).with_context(|| format!("there is no switch `{name}`"))
     }
 
-    fn on(&self, name: &str) -> anyhow::Result<On> {
+    fn on(&self, name: &str) -> anyhow::Result<RunningNode> {
         self.node(name)?.on.with_context(|| format!("{name} is off: `bootfabric lab power on {name}`"))
     }
 
@@ -217,8 +217,8 @@ impl Daemon {
     /// If it is off, or a host.
     pub(crate) fn machine(&self, name: &str) -> anyhow::Result<Machine> {
         match self.on(name)? {
-            On::Machine(machine) => Ok(machine),
-            On::Host(..) => bail!("{name} is a host, not a machine"),
+            RunningNode::Machine(machine) => Ok(machine),
+            RunningNode::Host(..) => bail!("{name} is a host, not a machine"),
         }
     }
 
@@ -264,15 +264,15 @@ impl Daemon {
         let _one_at_a_time = self.powering.lock();
         match self.node(name)?.on {
             // The machine has switched itself off.
-            Some(On::Machine(machine)) if !machine.is_running() => self.power_off(name)?,
+            Some(RunningNode::Machine(machine)) if !machine.is_running() => self.power_off(name)?,
             Some(_) => return Ok(()),
             None => {}
         }
         let node = self.node(name)?;
         let since = self.lab.timeline().next_index();
         let on = match self.host(name) {
-            Some(host) => On::Host(self.start_host(name, host)?),
-            None => On::Machine(self.start_machine(name, &node)?),
+            Some(host) => RunningNode::Host(self.start_host(name, host)?),
+            None => RunningNode::Machine(self.start_machine(name, &node)?),
         };
         self.nodes.lock().insert(name.to_owned(), Node { on: Some(on), since, ..node });
         Ok(())
@@ -288,7 +288,7 @@ impl Daemon {
         let Some(on) = node.on else { return Ok(()) };
         on.power_off()?;
         let variables = match on {
-            On::Machine(Machine::Emulated(machine)) => {
+            RunningNode::Machine(Machine::Emulated(machine)) => {
                 Some(machine.variables().to_owned()).filter(|file| file.exists())
             }
             _ => None,
@@ -328,7 +328,7 @@ impl Daemon {
     /// If the command fails, with its output.
     pub(crate) fn operate(&self, arguments: &[&str]) -> anyhow::Result<String> {
         let (name, _) = self.topology.host.iter().find(|(_, host)| host.node).context("no host is a node")?;
-        let On::Host(RunningHost { host, .. }) = self.on(name.get_ref())? else {
+        let RunningNode::Host(RunningHost { host, .. }) = self.on(name.get_ref())? else {
             bail!("{name:?} is not a host")
         };
         let mut command = host.command(&self.program);

@@ -38,9 +38,9 @@ pub type KernelCheck = Box<dyn Fn(&[u8]) -> anyhow::Result<bool> + Send + Sync>;
 /// How far a machine boots.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Goal {
-    /// It stops when its kernel would start. This takes little processor time.
+    /// The machine stops when its kernel would start. This takes little processor time.
     Kernel,
-    /// It runs a node, and stops when the root's init would start.
+    /// The machine runs a node, and stops when the root's init would start.
     Init,
 }
 

@@ -12,7 +12,7 @@ pub struct Lane {
     /// The machine's name.
     pub(crate) name: String,
     /// The machine's phases, one after the other.
-    pub(crate) parts: Vec<Part>,
+    pub(crate) parts: Vec<Phase>,
     /// The end of its console.
     pub(crate) console: String,
     /// Whether it is a light machine.
@@ -22,8 +22,8 @@ pub struct Lane {
 
 /// A phase of a machine.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
-pub(crate) struct Part {
-    /// Its name.
+pub(crate) struct Phase {
+    /// The name of the phase.
     pub(crate) what: String,
     /// Start time, in seconds since the lab started.
     pub(crate) from: f64,
@@ -61,7 +61,7 @@ pub fn page(title: &str, works: bool, verdict: &str, lanes: &[Lane]) -> String {
     }
     for lane in lanes {
         let _ = write!(out, "<div class=\"lane\"><b>{}</b><div class=\"time\">", escape(&lane.name));
-        for Part { what, from, to } in &lane.parts {
+        for Phase { what, from, to } in &lane.parts {
             let class = what.split([' ', ',']).next().unwrap_or_default();
             let left = from / end * 100.0;
             let width = (to - from) / end * 100.0;
@@ -98,7 +98,7 @@ mod tests {
 
     #[test]
     fn a_page_shows_times_and_escapes_consoles() {
-        let parts = vec![Part { what: "healthy".into(), from: 5.0, to: 10.0 }];
+        let parts = vec![Phase { what: "healthy".into(), from: 5.0, to: 10.0 }];
         let lane = Lane { name: "a".into(), parts, console: "<script>\u{1b}".into(), light: false };
         let page = page("lab & try", true, "fine", &[lane]);
         assert!(page.contains("<h1>✔ lab &amp; try</h1>"), "{page}");

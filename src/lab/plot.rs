@@ -43,9 +43,9 @@ pub enum Style {
 /// One curve.
 #[derive(Debug, Clone)]
 pub struct Series {
-    /// Its name in the legend.
+    /// The curve's name in the legend.
     pub name: String,
-    /// How it is drawn.
+    /// How the curve is drawn.
     pub style: Style,
     /// Pairs of seconds, ascending, and a fraction from 0 to 1.
     pub points: Vec<(f64, f64)>,
@@ -56,20 +56,20 @@ pub struct Series {
 pub struct Mark {
     /// Seconds.
     pub at: f64,
-    /// Its label.
+    /// The mark's label.
     pub name: String,
 }
 
 /// The plot.
 #[derive(Debug, Clone)]
 pub struct Plot {
-    /// Its title.
+    /// The plot's title.
     pub title: String,
-    /// Its subtitle.
+    /// The plot's subtitle.
     pub subtitle: String,
-    /// Its curves. The first is in front.
+    /// The curves. The first is in front.
     pub series: Vec<Series>,
-    /// Its marks.
+    /// The labelled points in time.
     pub marks: Vec<Mark>,
 }
 

@@ -13,15 +13,16 @@ pub(crate) const MAX_OUTPUT: u64 = 500_000;
 pub(crate) const KERNEL_ARGS: &str =
     "console=ttyS0 systemd.log_target=kmsg printk.devkmsg=on norandmaps bootfabric.events=/dev/ttyS1";
 
-/// Returns the configuration that makes each machine check itself, as files with their names. `command` succeeds on a
-/// healthy machine; if it is empty, only the system state is checked. The system may take `patience` seconds to boot.
+/// Returns the names and contents of the configuration files for each machine's health check.
+///
+/// `command` succeeds on a healthy machine; if it is empty, only the system state is checked. `boot_timeout` is in seconds.
 #[must_use]
-pub(crate) fn health_files(command: &str, patience: u64) -> [(&'static str, String); 3] {
+pub(crate) fn health_files(command: &str, boot_timeout: u64) -> [(&'static str, String); 3] {
     let script = HEALTH_SCRIPT
-        .replace("PATIENCE", &patience.to_string())
+        .replace("PATIENCE", &boot_timeout.to_string())
         .replace("LIMIT", &HEALTH_LIMIT.to_string())
         .replace("COMMAND", &quoted(command));
-    let timeout = patience + 2 * HEALTH_LIMIT;
+    let timeout = boot_timeout + 2 * HEALTH_LIMIT;
     let text = format!(
         "[all.packages]\n00-lab = {{ run = \"lab-shell.sh\" }}\nlab-health = {{ run = \"lab-health.sh\", timeout = {timeout} }}\n"
     );

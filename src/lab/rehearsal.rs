@@ -15,7 +15,7 @@ use serde::{Deserialize, Serialize};
 use crate::boot_watch::Failure;
 use crate::daemon::Daemon;
 use crate::probe::HEALTH_LIMIT;
-use crate::show::Show;
+use crate::show::EventPrinter;
 use crate::topology::devices::{Disk, NicModel};
 use crate::topology::families::Network;
 
@@ -34,7 +34,7 @@ pub struct Rehearsal<'a> {
     /// The command that starts a rollout, if the first machine is to be upgraded.
     pub rollout: Option<&'a [String]>,
     /// Timeout for a machine to become healthy.
-    pub patience: Duration,
+    pub timeout: Duration,
     /// Whether only an operator admits machines. The origin then stays on.
     pub private: bool,
 }
@@ -61,14 +61,14 @@ pub fn topology(
     card: NicModel,
     disks: &[Disk],
     health: &str,
-    patience: u64,
+    timeout: u64,
 ) -> String {
     // A JSON string is also a valid TOML string.
     let health = serde_json::Value::from(health);
     let disks: serde_json::Value = disks.iter().map(Disk::to_string).collect();
     let first = first_machine(arch);
     format!(
-        "name = \"try\"\nhealth = {health}\npatience = \"{patience}s\"\ndefaults.memory = \"{memory_mib}M\"\n\
+        "name = \"try\"\nhealth = {health}\npatience = \"{timeout}s\"\ndefaults.memory = \"{memory_mib}M\"\n\
          defaults.arch = \"{arch}\"\ndefaults.card = \"{card}\"\ndefaults.disks = {disks}\n\
          [switch.switch]\n[host.{ORIGIN}]\nswitch = \"switch\"\nnode = true\n\
          [machine.{first}]\nswitch = \"switch\"\non = false\nimage = \"{image}\"\n\
@@ -108,9 +108,9 @@ impl Rehearsal<'_> {
     /// If the lab itself fails.
     pub fn run(&self, daemon: &Arc<Daemon>) -> anyhow::Result<Vec<Attempt>> {
         let timeline = daemon.lab().timeline();
-        let show = Show::start(timeline);
+        let show = EventPrinter::start(timeline);
         daemon.power_on_all()?;
-        daemon.wait_until_serving(ORIGIN, self.patience)?;
+        daemon.wait_until_serving(ORIGIN, self.timeout)?;
         let first = first_machine(self.arch);
         daemon.power_on(first)?;
         let mut attempts = vec![self.attempt(daemon, first, None, "booted from this computer")?];
@@ -145,12 +145,13 @@ impl Rehearsal<'_> {
         manifest: &Manifest,
         text: &str,
     ) -> anyhow::Result<Vec<Attempt>> {
-        let _show = Show::start(daemon.lab().timeline());
+        let _show = EventPrinter::start(daemon.lab().timeline());
         daemon.power_on_all()?;
-        daemon.wait_until_serving(ORIGIN, self.patience)?;
+        daemon.wait_until_serving(ORIGIN, self.timeout)?;
         let mut attempts = Vec::new();
-        for (name, _) in
-            [(BIOS, &manifest.bios), (UEFI, &manifest.uefi)].into_iter().filter(|(_, it)| it.is_some())
+        for (name, _) in [(BIOS, &manifest.bios), (UEFI, &manifest.uefi)]
+            .into_iter()
+            .filter(|(_, loader)| loader.is_some())
         {
             daemon.power_on(name)?;
             let began = Instant::now();
@@ -182,7 +183,7 @@ impl Rehearsal<'_> {
         let console = machine.console();
         let began = Instant::now();
         let wait = |text, phase: &str, why: String, remedy: &str| {
-            let seen = console.wait_for(text, self.patience.saturating_sub(began.elapsed()));
+            let seen = console.wait_for(text, self.timeout.saturating_sub(began.elapsed()));
             seen.map(drop).map_err(|_| Failure {
                 phase: phase.into(),
                 why,
@@ -208,8 +209,8 @@ impl Rehearsal<'_> {
     ) -> anyhow::Result<Attempt> {
         let began = Instant::now();
         // The health check reports its own timeout.
-        let patience = self.patience + 2 * Duration::from_secs(HEALTH_LIMIT);
-        let failure = daemon.wait_until_booted(name, rollout_from, patience, RETRY_TIMEOUT)?.err();
+        let timeout = self.timeout + 2 * Duration::from_secs(HEALTH_LIMIT);
+        let failure = daemon.wait_until_booted(name, rollout_from, timeout, RETRY_TIMEOUT)?.err();
         let seconds = began.elapsed().as_secs();
         Ok(Attempt { firmware: self.kind_of(name), what: what.to_owned(), seconds, failure })
     }

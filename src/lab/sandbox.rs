@@ -80,7 +80,7 @@ impl Prerequisites {
             "boot loaders",
             "ipxe",
         ));
-        let missing_for_features = Feature::ALL.iter().flat_map(|it| it.missing(stub)).collect();
+        let missing_for_features = Feature::ALL.iter().flat_map(|feature| feature.missing(stub)).collect();
         Ok(Self {
             missing,
             missing_for_recipes,
@@ -100,7 +100,7 @@ impl Prerequisites {
         Ok(prerequisites)
     }
 
-    /// The same for a lab that emulates no machine.
+    /// Checks the prerequisites as [`Self::in_sandbox`] does, for a lab that emulates no machine.
     pub fn without_emulator() -> anyhow::Result<Self> {
         // With a given accelerator, the check does not try KVM.
         let mut prerequisites = Self::ask_sandbox(Some(Accel::Tcg.label()))?;

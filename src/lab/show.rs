@@ -1,4 +1,4 @@
-//! Prints the events of a lab as they happen, in plain lines. One thread does it until [`Show`] is dropped.
+//! Prints the events of a lab as they happen, in plain lines. One thread does it until [`EventPrinter`] is dropped.
 
 use std::io::Write;
 use std::sync::Arc;
@@ -13,12 +13,12 @@ use netlab::{Source, Timeline};
 const POLL: Duration = Duration::from_millis(200);
 
 /// Prints a timeline until it is dropped.
-pub(crate) struct Show {
+pub(crate) struct EventPrinter {
     stop: Arc<AtomicBool>,
     thread: Option<JoinHandle<()>>,
 }
 
-impl Show {
+impl EventPrinter {
     /// Starts to print `timeline` on standard error.
     #[must_use]
     pub(crate) fn start(timeline: &Timeline) -> Self {
@@ -61,7 +61,7 @@ fn next(events: &mut netlab::Subscription, stopped: &AtomicBool) -> Option<Arc<n
     }
 }
 
-impl Drop for Show {
+impl Drop for EventPrinter {
     fn drop(&mut self) {
         self.stop.store(true, Ordering::Relaxed);
         if let Some(thread) = self.thread.take() {

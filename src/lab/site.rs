@@ -1,4 +1,4 @@
-//! Judges whether a fabric is a good guest in the lab's site.
+//! Checks that a fabric does not disturb the existing network that the lab simulates (`[site]`).
 //!
 //! | module | owns |
 //! |---|---|
@@ -31,7 +31,7 @@ pub struct Report {
 /// A machine in the site.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 pub struct Guest {
-    /// Its name.
+    /// The machine's name.
     pub name: String,
     /// The address with which its node first started after power-on.
     pub address: Ipv4Addr,
@@ -62,7 +62,9 @@ impl Report {
     #[must_use]
     pub fn text(&self) -> String {
         let mut lines = Vec::new();
-        for Guest { name, address, lease_times, renewals, .. } in self.machines.iter().filter(|it| it.kept) {
+        for Guest { name, address, lease_times, renewals, .. } in
+            self.machines.iter().filter(|guest| guest.kept)
+        {
             lines.push(format!(
                 "  ✔ {name} has kept {address} for {lease_times:.1} lease times; renewals: {renewals}"
             ));

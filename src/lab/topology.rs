@@ -49,7 +49,7 @@ const TIMEOUT: std::time::Duration = std::time::Duration::from_secs(600);
 #[derive(Debug, Clone, Default, Deserialize)]
 #[serde(default, deny_unknown_fields, rename_all = "kebab-case")]
 pub struct Topology {
-    /// Its name.
+    /// The lab's name.
     pub(crate) name: Option<String>,
     /// Directory of an operator's fabric, of which the lab gets a copy.
     pub fabric: Option<Spanned<PathBuf>>,
@@ -161,7 +161,7 @@ pub(crate) struct SwitchSection {
     pub(crate) uplink: Option<Spanned<String>>,
     /// The uplink rate in each direction.
     pub(crate) rate: Option<Rate>,
-    /// Its subnet behind the router.
+    /// The switch's subnet behind the router.
     pub(crate) subnet: Option<Spanned<Ipv4Net>>,
     /// The router's address in that subnet, if a twin's configuration names one.
     #[serde(skip)]
@@ -178,9 +178,9 @@ pub(crate) struct SwitchSection {
 #[derive(Debug, Clone, Deserialize)]
 #[serde(deny_unknown_fields, rename_all = "kebab-case")]
 pub struct HostSection {
-    /// Its switch; several for a router, whose interfaces are `eth0`, `eth1` and so on.
+    /// The host's switch; several for a router, whose interfaces are `eth0`, `eth1` and so on.
     pub(crate) switch: Spanned<OneOrMany<String>>,
-    /// Its addresses, one for each switch.
+    /// The host's addresses, one for each switch.
     pub(crate) address: Option<Spanned<OneOrMany<String>>>,
     /// Whether it runs `bootfabric up` with the lab's images.
     #[serde(default)]
@@ -203,7 +203,7 @@ pub struct HostSection {
 #[derive(Debug, Clone, Deserialize)]
 #[serde(deny_unknown_fields, rename_all = "kebab-case")]
 pub struct MachineSection {
-    /// Its switch; empty if the file leaves that to a twin's configuration.
+    /// The machine's switch; empty if the file leaves that to a twin's configuration.
     #[serde(default = "no_switch")]
     pub(crate) switch: Spanned<String>,
     /// Whether it runs without an emulator.
@@ -213,18 +213,18 @@ pub struct MachineSection {
     lacks_mac: bool,
     /// How many there are; their names then end with a number.
     pub(crate) count: Option<u16>,
-    /// Its architecture.
+    /// The processor architecture.
     arch: Option<ArchName>,
-    /// Its firmware.
+    /// The kind of firmware.
     pub(crate) firmware: Option<FirmwareKind>,
-    /// The family over which its UEFI boots.
+    /// The IP family over which the UEFI firmware boots.
     pub(crate) boot_over: Option<BootOver>,
-    /// Its memory.
+    /// The memory size.
     pub(crate) memory: Option<Mebibytes>,
-    /// Its processors.
+    /// The number of processors.
     #[serde(default = "one")]
     pub(crate) cpus: u8,
-    /// Its NICs, all on its switch.
+    /// The number of NICs, all on the machine's switch.
     #[serde(default = "one")]
     pub(crate) cards: u8,
     /// The model of its NICs.
@@ -243,15 +243,15 @@ pub struct MachineSection {
     pub(crate) link_delay: Option<Time>,
     /// The rate of its cable.
     pub(crate) link: Option<Rate>,
-    /// Its MAC address. With `count`, that of the first machine; the others get the following ones.
+    /// The MAC address. With `count`, that of the first machine; the others get the following ones.
     pub(crate) mac: Option<Spanned<String>>,
-    /// Its fixed address in the configuration.
+    /// The machine's fixed address in the configuration.
     pub(crate) address: Option<Spanned<Ipv4Addr>>,
     /// UUID of its mainboard.
     pub(crate) uuid: Option<Spanned<String>>,
     /// Size of its disk.
     pub(crate) disk: Option<Mebibytes>,
-    /// Its disks of any kind, in addition to `disk`.
+    /// Disks of any kind, in addition to `disk`.
     pub(crate) disks: Option<Spanned<Vec<Disk>>>,
     /// The protocol of its BMC, if it has one.
     pub(crate) bmc: Option<Protocol>,
@@ -261,7 +261,7 @@ pub struct MachineSection {
     pub(crate) blocked: Option<Time>,
     /// The image that it boots: `NAME` or `NAME@VERSION`.
     pub(crate) image: Option<Spanned<String>>,
-    /// Its group in the configuration.
+    /// The machine's group in the configuration.
     pub(crate) group: Option<String>,
     /// Whether it is on from the start.
     #[serde(default = "yes")]
@@ -283,11 +283,11 @@ fn one() -> u8 {
 /// A single machine, after `count` has been expanded.
 #[derive(Debug, Clone)]
 pub struct MachineInstance<'a> {
-    /// Its name.
+    /// The machine's name.
     pub(crate) name: String,
-    /// Its MAC address.
+    /// The machine's MAC address.
     pub(crate) mac: Mac,
-    /// Its section in the file.
+    /// The machine's section in the topology file.
     pub text: &'a MachineSection,
 }
 
@@ -309,7 +309,7 @@ impl Topology {
     /// Like [`Topology::read`]. A twin reads its configuration with these `settings`.
     ///
     /// # Errors
-    /// The same.
+    /// All mistakes with their lines.
     pub fn read_with(path: &Path, settings: SettingsSource<'_>) -> anyhow::Result<Self> {
         let text = saved::read(path)?;
         let folder = path.parent().unwrap_or(Path::new(""));
@@ -432,8 +432,9 @@ impl Topology {
         let Some(SwitchSection { multicast, dhcp_trust, .. }) = self.switch.get(switch) else {
             return PortFilter::default();
         };
-        let distrusts =
-            |trusted: &Spanned<OneOrMany<String>>| !trusted.get_ref().0.iter().any(|it| matches(it, node));
+        let distrusts = |trusted: &Spanned<OneOrMany<String>>| {
+            !trusted.get_ref().0.iter().any(|pattern| matches(pattern, node))
+        };
         PortFilter {
             multicast: *multicast == Some(false),
             dhcp_replies: dhcp_trust.as_ref().is_some_and(distrusts) && !self.is_site_host(node),

@@ -427,7 +427,7 @@ fn rehearse(args: &Args, work: &Path) -> anyhow::Result<()> {
     let rehearsal = Rehearsal {
         arch: release.arch,
         rollout: rollout.as_deref(),
-        patience: Duration::from_secs(args.patience.into()),
+        timeout: Duration::from_secs(args.patience.into()),
         private,
     };
     let attempts = match &args.expect {

@@ -1,7 +1,7 @@
-//! Simulates how a crowd gets its kernels, and when each agent begins its root.
+//! Simulates how many machines download their kernels at once, and when each agent starts to download its root.
 //!
-//! The rules are the shipped ones: [`model::crowd`], the download slots of each [`Server`], and the swarm of [`Members`].
-//! This file stands in for iPXE and for the agent's download task. Times are microseconds since power-on.
+//! The simulation runs the product's own code: [`model::crowd`], the download slots of each [`Server`], and the swarm
+//! of [`Members`]. This file stands in for iPXE and for the agent's download task. Times are microseconds since power-on.
 
 use std::cmp::Reverse;
 use std::collections::{BinaryHeap, HashMap};
@@ -77,14 +77,15 @@ struct Client {
 }
 
 impl Client {
-    /// Returns the round of its script, and the position of the peer in that.
+    /// Returns the current round of the boot script, and the position of the current peer in that round.
     fn place(&self) -> (u32, usize) {
         let count = self.peers.len().max(1);
         (u32::try_from(self.attempts / count).unwrap_or(u32::MAX), self.attempts % count)
     }
 }
 
-struct Crowd<'a> {
+/// The simulated downloads of kernels and first stages by all machines.
+struct KernelDownloads<'a> {
     scenario: &'a Scenario,
     machine: Machine,
     /// Time in which an agent fetches the boot blobs.
@@ -108,7 +109,7 @@ struct Crowd<'a> {
 pub(super) fn run(scenario: &Scenario, machine: Machine) -> Boots {
     let count = scenario.nodes as usize;
     let id = |machine: usize| NodeId(Hash::of(format!("{} {machine}", scenario.seed).as_bytes()));
-    let mut crowd = Crowd {
+    let mut crowd = KernelDownloads {
         scenario,
         machine,
         fetch: time(machine.boot_size, content_rate(scenario)),
@@ -135,8 +136,9 @@ pub(super) fn run(scenario: &Scenario, machine: Machine) -> Boots {
         crowd.members.run_until(Duration::from_micros(at));
         crowd.handle(event, machine);
     }
-    let Crowd { mut boots, servers, members, .. } = crowd;
-    boots.from_origin += servers.get(&ORIGIN).map_or(0, |it| it.sent().all.try_into().unwrap_or(u64::MAX));
+    let KernelDownloads { mut boots, servers, members, .. } = crowd;
+    boots.from_origin +=
+        servers.get(&ORIGIN).map_or(0, |server| server.sent().all.try_into().unwrap_or(u64::MAX));
     let last = boots.joins.iter().max().copied().unwrap_or(0);
     boots.swarm = members.finish(count, Duration::from_micros(last));
     boots
@@ -146,7 +148,7 @@ fn address(machine: usize) -> Ipv4Addr {
     Ipv4Addr::from_bits(machine.try_into().unwrap_or(u32::MAX))
 }
 
-impl Crowd<'_> {
+impl KernelDownloads<'_> {
     fn after(&mut self, delay: u64, event: Event, machine: usize) {
         self.events.push(Reverse((self.now + delay, event, machine)));
     }

@@ -1,4 +1,4 @@
-//! A node that sends kernels and first stages. The shipped [`Slots`] decide; this file models the link.
+//! Simulates a node that sends kernels and first stages. The product's [`Slots`] schedule them; this file models the link.
 //!
 //! The downloads that may send share the link evenly, each at the rate of firmware at most. Times are microseconds since
 //! power-on.
@@ -89,14 +89,14 @@ impl Server {
     pub(super) fn run_until(&mut self, now: u64) {
         let part = self.rate().saturating_mul(now - self.now);
         self.now = now;
-        for download in self.downloads.iter_mut().filter(|it| it.paused_since.is_none()) {
+        for download in self.downloads.iter_mut().filter(|download| download.paused_since.is_none()) {
             let part = part.min(download.left);
             download.left -= part;
             self.sent.all += u128::from(part);
             self.sent.paced += download.slot.map_or(0, |_| part.into());
         }
         let instant = self.instant();
-        for download in self.downloads.extract_if(.., |it| it.left == 0) {
+        for download in self.downloads.extract_if(.., |download| download.left == 0) {
             if let Some(slot) = download.slot {
                 self.slots.end(instant, slot);
             }
@@ -109,7 +109,7 @@ impl Server {
         for (slot, _) in self.waiting.extract_if(.., |(_, until)| *until <= now) {
             self.ended.extend(self.slots.leave(slot).map(|request| (request, false)));
         }
-        for download in self.downloads.iter_mut().filter(|it| it.next_check <= now) {
+        for download in self.downloads.iter_mut().filter(|download| download.next_check <= now) {
             let Some(slot) = download.slot else { continue };
             let since = download.paused_since.unwrap_or(now);
             download.paused_since =
@@ -120,9 +120,18 @@ impl Server {
 
     /// Returns when something is due next.
     pub(super) fn deadline(&self) -> Option<u64> {
-        let least = self.downloads.iter().filter(|it| it.paused_since.is_none()).map(|it| it.left).min();
+        let least = self
+            .downloads
+            .iter()
+            .filter(|download| download.paused_since.is_none())
+            .map(|download| download.left)
+            .min();
         let end = least.map(|left| self.now + left.div_ceil(self.rate()));
-        let checks = self.downloads.iter().filter(|it| it.slot.is_some()).map(|it| it.next_check);
+        let checks = self
+            .downloads
+            .iter()
+            .filter(|download| download.slot.is_some())
+            .map(|download| download.next_check);
         let waits = self.waiting.iter().map(|&(_, until)| until.min(self.now + micros(BETWEEN_PARTS)));
         checks.chain(waits).chain(end).min()
     }
@@ -139,7 +148,7 @@ impl Server {
 
     /// Returns the bytes per second of each download that sends.
     fn rate(&self) -> u64 {
-        let sending = self.downloads.iter().filter(|it| it.paused_since.is_none()).count();
+        let sending = self.downloads.iter().filter(|download| download.paused_since.is_none()).count();
         (self.link / sending.max(1) as u64).min(self.firmware).max(1)
     }
 

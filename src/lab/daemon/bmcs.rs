@@ -69,7 +69,7 @@ SUSHY_EMULATOR_FAKE_SYSTEMS = [SYSTEM]
 "#;
 
 /// The management network.
-pub(super) struct Management {
+pub(super) struct ManagementNetwork {
     switch: Switch,
     /// The addresses of the BMCs.
     addresses: Vec<String>,
@@ -82,14 +82,17 @@ impl Daemon {
     /// If the configuration does not describe one of them, or an emulator does not start.
     pub fn start_bmcs(self: &Arc<Self>) -> anyhow::Result<()> {
         let machines = self.topology.machines();
-        let machines: Vec<_> =
-            machines.iter().filter_map(|it| Some((it, self.topology.bmc_of(it.text)?))).collect();
+        let machines: Vec<_> = machines
+            .iter()
+            .filter_map(|machine| Some((machine, self.topology.bmc_of(machine.text)?)))
+            .collect();
         if machines.is_empty() {
             return Ok(());
         }
         let fabric = self.fabric()?;
         let configuration = fabric.configuration(&fabric.settings()?)?;
-        let mut management = Management { switch: self.lab.switch("bmc_switch")?, addresses: Vec::new() };
+        let mut management =
+            ManagementNetwork { switch: self.lab.switch("bmc_switch")?, addresses: Vec::new() };
         for (number, (machine, protocol)) in (1..).zip(machines) {
             let uuid = machine.text.uuid.as_ref().and_then(|uuid| uuid.get_ref().parse().ok());
             let name =
@@ -126,7 +129,7 @@ impl Daemon {
 
     /// Connects a host to the management switch, if the lab has one.
     pub(super) fn connect_to_bmcs(&self, host: &Host) -> anyhow::Result<()> {
-        let Some(Management { switch, addresses }) = self.management.get() else { return Ok(()) };
+        let Some(ManagementNetwork { switch, addresses }) = self.management.get() else { return Ok(()) };
         let earlier = self.topology.host.keys().take_while(|name| name.get_ref() != host.name()).count();
         let own = Ipv4Addr::from_bits(HOSTS.to_bits() + 1 + u32::try_from(earlier)?);
         host.connect_with_mac(switch, INTERFACE, host_mac(host.name(), INTERFACE))?;

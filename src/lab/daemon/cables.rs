@@ -8,7 +8,7 @@ use model::limits::Rate;
 use netlab::{Impairment, LinkShape, Port};
 
 use super::request::{LinkChange, Service};
-use super::{Daemon, On};
+use super::{Daemon, RunningNode};
 use crate::machine::Machine;
 use crate::topology::MachineInstance;
 use crate::units::Time;
@@ -164,7 +164,7 @@ impl Daemon {
                 cable.apply(port, &before, self.usual_rate(&name, number))?;
             }
             self.cables.lock().insert(name.clone(), cable.clone());
-            if let Ok(On::Machine(Machine::Emulated(machine))) = self.on(&name)
+            if let Ok(RunningNode::Machine(Machine::Emulated(machine))) = self.on(&name)
                 && machine.is_running()
                 && cable.is_down != before.is_down
             {
@@ -177,7 +177,7 @@ impl Daemon {
 
     /// Blocks the port of a light machine that hangs. Each change of its link or its bridge lets the port forward again.
     fn block_if_hung(&self, name: &str) -> anyhow::Result<()> {
-        if let Ok(On::Machine(Machine::Light(machine))) = self.on(name)
+        if let Ok(RunningNode::Machine(Machine::Light(machine))) = self.on(name)
             && self.watched(name).is_hung()
             && !self.cable(name).is_down
         {

@@ -7,12 +7,12 @@ use netlab::{Event, Timeline};
 
 use super::Daemon;
 use crate::boot_watch::BootWatch;
-use crate::page::Part;
+use crate::page::Phase;
 
 /// What one node has done since the lab started.
 #[derive(Clone, Default)]
 pub(super) struct NodeHistory {
-    /// Its present boot.
+    /// The state of the current boot.
     pub(super) boot: BootWatch,
     /// The address that its node had last.
     pub(super) address: String,
@@ -20,8 +20,8 @@ pub(super) struct NodeHistory {
     pub(super) boots: u32,
     /// The events of the roots that it has completed.
     pub(super) roots: Vec<Arc<Event>>,
-    /// Its phases. The last one has no end yet.
-    pub(super) parts: Vec<Part>,
+    /// The phases so far. The last one has no end yet.
+    pub(super) parts: Vec<Phase>,
 }
 
 impl NodeHistory {
@@ -41,7 +41,7 @@ impl NodeHistory {
             if let Some(last) = self.parts.last_mut() {
                 last.to = at;
             }
-            self.parts.push(Part { what: self.boot.phase().to_owned(), from: at, to: at });
+            self.parts.push(Phase { what: self.boot.phase().to_owned(), from: at, to: at });
         }
     }
 }

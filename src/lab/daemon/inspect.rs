@@ -6,7 +6,7 @@ use netlab::Process;
 
 use super::addresses::main_address;
 use super::request::{Measure, NodeStatus};
-use super::{Daemon, Node, On, RunningHost};
+use super::{Daemon, Node, RunningHost, RunningNode};
 use crate::page::Lane;
 use crate::topology::{HostSection, MachineSection};
 
@@ -115,7 +115,7 @@ impl Daemon {
             environment: self.environment(name)?,
             ..NodeStatus::default()
         };
-        if let Some(On::Host(RunningHost { host, processes, .. })) = &node.on {
+        if let Some(RunningNode::Host(RunningHost { host, processes, .. })) = &node.on {
             status.state = "on".into();
             status.namespace = host.namespace().name().to_owned();
             status.interface = host.interface().to_owned();
@@ -143,7 +143,7 @@ impl Daemon {
             light: self.topology.is_light(text),
             ..NodeStatus::default()
         };
-        if let Some(On::Machine(machine)) = &node.on {
+        if let Some(RunningNode::Machine(machine)) = &node.on {
             let boot = self.watched(name);
             if machine.is_running() {
                 boot.phase().clone_into(&mut status.state);

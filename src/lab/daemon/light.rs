@@ -11,7 +11,7 @@ use serde_json::json;
 
 use super::cables::shape;
 use super::wait::health_event;
-use super::{Daemon, On};
+use super::{Daemon, RunningNode};
 use crate::boot_watch::HEALTH;
 use crate::light::init::RESET;
 use crate::light::{self, Spec};
@@ -105,7 +105,7 @@ impl Daemon {
     fn light_machine_of(&self, event: &netlab::Event) -> Option<Machine> {
         let node = self.node(&event.node).ok().filter(|node| node.since <= event.index)?;
         match node.on? {
-            On::Machine(machine @ Machine::Light(_)) => Some(machine),
+            RunningNode::Machine(machine @ Machine::Light(_)) => Some(machine),
             _ => None,
         }
     }

@@ -174,13 +174,13 @@ pub struct NodeStatus {
     pub switches: Vec<String>,
     /// `off`, `on`, `hung`, `healthy` or `failed` at its last check, or its current phase.
     pub state: String,
-    /// Its address; empty if that is not known.
+    /// The node's address; empty if that is not known.
     pub address: String,
-    /// What is wrong with it; empty if nothing is.
+    /// What is wrong with the node; empty if nothing is.
     pub problem: String,
     /// Network namespace through which its frames pass; empty if it is off.
     pub namespace: String,
-    /// Its interface in that namespace.
+    /// The node's interface in `namespace`.
     pub interface: String,
     /// Environment variables for commands on a host.
     pub environment: BTreeMap<String, String>,

@@ -11,7 +11,7 @@ use anyhow::ensure;
 use super::request::{Answer, Executed, Request, send};
 use super::{Daemon, shell};
 use crate::machine::Machine;
-use crate::show::Show;
+use crate::show::EventPrinter;
 
 impl Daemon {
     pub(super) fn execute(
@@ -84,7 +84,7 @@ impl Daemon {
         }
         let show = matches!(request, Request::Wait(..)).then(|| {
             let stream = stream.try_clone();
-            Show::since(self.lab.timeline(), self.lab.timeline().next_index(), move |line| {
+            EventPrinter::since(self.lab.timeline(), self.lab.timeline().next_index(), move |line| {
                 // The request continues even if the client disconnects.
                 let _ = stream.as_ref().map(|stream| send(stream, &Answer::Message(line.to_owned())));
             })

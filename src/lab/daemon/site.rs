@@ -1,4 +1,4 @@
-//! Runs the lab's site. Two threads last as long as the lab: one is the other computers, one watches the leases.
+//! Simulates an existing site network with two threads: one for its other DHCP clients, one that watches its leases.
 
 use std::collections::BTreeMap;
 use std::net::{Ipv4Addr, UdpSocket};
@@ -8,7 +8,7 @@ use std::time::{Duration, Instant, SystemTime};
 use anyhow::{Context, bail, ensure};
 use netlab::wait_until;
 
-use super::{Daemon, On, RunningHost};
+use super::{Daemon, RunningHost, RunningNode};
 use crate::light::dhcp::receive;
 use crate::site::Report;
 use crate::site::computers::{self, Outcome};
@@ -46,7 +46,8 @@ impl Daemon {
         let daemon = Arc::clone(self);
         std::thread::spawn(move || daemon.watch_leases());
         let server = self.programs_of(SERVER)?;
-        let is_clear = || self.site.lock().other_leases > 0 || server.iter().any(|it| !it.is_running());
+        let is_clear =
+            || self.site.lock().other_leases > 0 || server.iter().any(|server| !server.is_running());
         let waited = wait_until("a lease", START_TIMEOUT, || is_clear().then_some(()));
         if let Some(failed) = server.iter().find(|process| waited.is_err() || !process.is_running()) {
             bail!("the site's server gives no lease: {}", failed.describe());
@@ -64,7 +65,9 @@ impl Daemon {
     }
 
     fn programs_of(&self, name: &str) -> anyhow::Result<Vec<netlab::Process>> {
-        let On::Host(RunningHost { processes, .. }) = self.on(name)? else { bail!("{name} is not a host") };
+        let RunningNode::Host(RunningHost { processes, .. }) = self.on(name)? else {
+            bail!("{name} is not a host")
+        };
         Ok(processes)
     }
 
@@ -80,7 +83,7 @@ impl Daemon {
 
     /// Sends the DISCOVER of one computer, and handles the answers to all of them for an [`INTERVAL`].
     fn ask_for_address(&self, number: u8, transaction: u32) -> anyhow::Result<()> {
-        let On::Host(RunningHost { host, .. }) = self.on(COMPUTERS)? else {
+        let RunningNode::Host(RunningHost { host, .. }) = self.on(COMPUTERS)? else {
             bail!("{COMPUTERS} is not a host")
         };
         let socket = host.run_in(|| UdpSocket::bind((Ipv4Addr::UNSPECIFIED, 68)))??;

@@ -1,4 +1,4 @@
-//! Waits until hosts and machines are off, serve or are healthy. What a node was earlier counts for nothing.
+//! Waits until hosts and machines are off, serving or healthy. Only their current state counts.
 
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -8,7 +8,7 @@ use model::paths::PROGRAM;
 use serde_json::{Value, json};
 
 use super::request::State;
-use super::{Daemon, On, RunningHost};
+use super::{Daemon, RunningHost, RunningNode};
 use crate::boot_watch::{BootWatch, Failure, HEALTH, HEALTH_AGAIN};
 use crate::machine::Machine;
 use crate::probe::{HEALTH_LIMIT, health_command};
@@ -78,7 +78,7 @@ impl Daemon {
     pub fn check_hosts(&self) -> anyhow::Result<()> {
         std::thread::sleep(START);
         for name in self.topology.host.keys().map(toml::Spanned::get_ref) {
-            if let Some(On::Host(running)) = self.node(name)?.on {
+            if let Some(RunningNode::Host(running)) = self.node(name)?.on {
                 check_programs(name, &running)?;
             }
         }
@@ -174,7 +174,7 @@ impl Daemon {
 
     fn check_off(&self, name: &str) -> anyhow::Result<Result<(), String>> {
         Ok(match self.node(name)?.on {
-            Some(On::Machine(machine)) if !machine.is_running() => Ok(()),
+            Some(RunningNode::Machine(machine)) if !machine.is_running() => Ok(()),
             Some(_) => Err("it is on".to_owned()),
             None => Ok(()),
         })
@@ -185,23 +185,23 @@ impl Daemon {
         let on = self.on(name)?;
         let boot = self.watched(name);
         match &on {
-            On::Host(running) => {
+            RunningNode::Host(running) => {
                 check_programs(name, running)?;
                 // Other hosts are ready as soon as they are on.
                 if !self.host(name).is_some_and(|host| host.node) {
                     return Ok(Ok(()));
                 }
             }
-            On::Machine(machine) if !machine.is_running() => bail!("{name} has switched itself off"),
-            On::Machine(_) if boot.is_hung() => return Ok(Err(HANGS.to_owned())),
-            On::Machine(_) => {}
+            RunningNode::Machine(machine) if !machine.is_running() => bail!("{name} has switched itself off"),
+            RunningNode::Machine(_) if boot.is_hung() => return Ok(Err(HANGS.to_owned())),
+            RunningNode::Machine(_) => {}
         }
         if self.cable(name).is_down {
             return Ok(Err("its link is down".to_owned()));
         }
         Ok(boot.check_node().and_then(|()| match &on {
             // Before that, the first stage keeps the node running.
-            On::Machine(machine) if boot.has_booted() => {
+            RunningNode::Machine(machine) if boot.has_booted() => {
                 self.ask(machine, &format!("{PROGRAM} status >/dev/null"))
             }
             _ => Ok(()),

@@ -38,13 +38,13 @@ pub trait Firmware {
 
 /// A kernel that a script has started.
 pub struct Started {
-    /// Its file.
+    /// The content of the kernel file.
     pub kernel: Vec<u8>,
     /// The files of its initramfs. They are empty unless the machine keeps them.
     pub initrds: Vec<Vec<u8>>,
-    /// Its command line.
+    /// The kernel command line.
     pub line: String,
-    /// The node that has sent it.
+    /// The node that has sent the kernel.
     pub source: Ipv4Addr,
 }
 

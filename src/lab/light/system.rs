@@ -1,4 +1,4 @@
-//! The namespaces that take the place of a light machine's kernel, seen from outside.
+//! Manages from outside the namespaces that replace a light machine's kernel.
 
 use std::fs::{self, File};
 use std::io::Write;

@@ -34,7 +34,8 @@ pub(crate) fn discover(number: u8, transaction: u32) -> Vec<u8> {
 
 /// Judges a datagram to the client port. Returns `None` if it does not matter to these computers.
 pub(crate) fn judge(datagram: &[u8]) -> Option<Outcome> {
-    let answer = DhcpMessage::parse(datagram).filter(|it| it.op == 2 && it.chaddr.0.starts_with(&VENDOR))?;
+    let answer = DhcpMessage::parse(datagram)
+        .filter(|message| message.op == 2 && message.chaddr.0.starts_with(&VENDOR))?;
     let DhcpMessage { kind, chaddr, yiaddr, xid, .. } = answer;
     match (answer.server_id(), kind) {
         (Some(SERVER_ADDRESS), DhcpKind::Offer) => {

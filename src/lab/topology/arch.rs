@@ -12,7 +12,7 @@ use super::{FirmwareKind, ImageSource, MachineSection, Topology};
 pub(crate) struct ArchName(Arch);
 
 impl ArchName {
-    /// That of this computer.
+    /// The architecture of this computer.
     pub(super) const OWN: Self = Self(model::arch::OWN);
 }
 

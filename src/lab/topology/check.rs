@@ -133,10 +133,10 @@ impl Topology {
     fn check_trust(&self, mistakes: &mut Mistakes) {
         let names = self.kinds();
         for (name, trusted) in
-            self.switch.iter().filter_map(|(name, it)| Some((name, it.dhcp_trust.as_ref()?)))
+            self.switch.iter().filter_map(|(name, section)| Some((name, section.dhcp_trust.as_ref()?)))
         {
             for pattern in
-                trusted.get_ref().0.iter().filter(|pattern| !names.keys().any(|it| matches(pattern, it)))
+                trusted.get_ref().0.iter().filter(|pattern| !names.keys().any(|name| matches(pattern, name)))
             {
                 let why = format!("there is no host or machine `{pattern}`");
                 mistakes.add(trusted.span(), &format!("switch.{}.dhcp-trust", name.get_ref()), why);

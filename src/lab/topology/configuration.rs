@@ -16,7 +16,7 @@ use crate::probe::{KERNEL_ARGS, health_files};
 
 /// The configuration file for the settings that the lab adds.
 const OWN: &str = "lab-machines.toml";
-/// Those of the lab's kernel arguments without which it cannot watch a machine.
+/// The kernel arguments without which the lab cannot watch a machine.
 const NEEDED_KERNEL_ARGS: &str = "console=ttyS0 bootfabric.events=/dev/ttyS1";
 /// Begins the lab's own file if it has arm64 machines: no `console=` suits both architectures.
 const OWN_CONSOLES: &str = "# Each image names its own console.\n";
@@ -47,7 +47,7 @@ impl Topology {
         let mut own = add_kernel_args(&mut files, self.has_arm64());
         if self.config.is_none() {
             let groups: BTreeSet<&String> =
-                self.machine.values().filter_map(|it| it.group.as_ref()).collect();
+                self.machine.values().filter_map(|machine| machine.group.as_ref()).collect();
             for group in groups {
                 // Writing to a string cannot fail.
                 let _ = writeln!(own, "[group.\"{group}\"]");
@@ -58,7 +58,9 @@ impl Topology {
                 let image = machine.text.image.as_ref().map(toml::Spanned::get_ref);
                 let switch = machine.text.switch.get_ref();
                 let rack = Some(switch.as_str()).filter(|switch| {
-                    self.switch.get(*switch).is_some_and(|it| it.uplink.is_some() && it.subnet.is_none())
+                    self.switch
+                        .get(*switch)
+                        .is_some_and(|section| section.uplink.is_some() && section.subnet.is_none())
                 });
                 let fixed = machine.text.address.as_ref().map(|address| address.get_ref().to_string());
                 let bmc = self.bmc_of(machine.text);
@@ -107,7 +109,9 @@ pub fn keep_own_entries(files: &mut ConfigurationFiles, active: &ConfigurationFi
     let macs: HashSet<String> = macs.filter_map(|mac| Some(mac.as_str()?.to_lowercase())).collect();
     let names = |list: &str| config::configuration::names::expand(list).unwrap_or_default();
     let is_set = |name: &str, field: &str| {
-        nodes.iter().any(|(list, node)| node.get(field).is_some() && names(list).iter().any(|it| it == name))
+        nodes
+            .iter()
+            .any(|(list, node)| node.get(field).is_some() && names(list).iter().any(|listed| listed == name))
     };
     let texts = files.iter().filter(|(name, _)| name.ends_with(".toml"));
     let subnets: toml::Table = texts.flat_map(|(_, text)| sections(&parse(text), "subnet")).collect();
@@ -166,8 +170,9 @@ fn add_kernel_args(files: &mut ConfigurationFiles, has_arm64: bool) -> String {
         let Some(value) = kernel_args_of_all(&text) else { continue };
         // The opening quotes, with the line break that TOML skips behind them.
         let written = text.get(value..).unwrap_or_default();
-        let opening =
-            ["\"\"\"\n", "'''\n", "\"\"\"", "'''", "\"", "'"].into_iter().find(|it| written.starts_with(it));
+        let opening = ["\"\"\"\n", "'''\n", "\"\"\"", "'''", "\"", "'"]
+            .into_iter()
+            .find(|quote| written.starts_with(quote));
         if let Some(opening) = opening {
             text.insert_str(value + opening.len(), &format!("{arguments} "));
             *content = text.into_bytes();

@@ -143,7 +143,8 @@ pub(super) fn keep_network(files: &mut ConfigurationFiles, active: &Configuratio
     for (subnet, _) in earlier.get("subnet").and_then(toml::Value::as_table).into_iter().flatten() {
         if tables.iter().all(|table| prefix_in(table, subnet).is_none()) {
             own.extend(
-                prefix_in(&earlier, subnet).map(|it| format!("subnet.\"{subnet}\".ipv6 = \"{it}\"\n")),
+                prefix_in(&earlier, subnet)
+                    .map(|prefix| format!("subnet.\"{subnet}\".ipv6 = \"{prefix}\"\n")),
             );
         }
     }

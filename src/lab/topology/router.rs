@@ -173,7 +173,7 @@ impl Topology {
     /// Returns where the relay forwards the requests of `subnet`. The nodes inside of it hear them anyway.
     fn relay_targets(&self, subnet: Ipv4Net) -> Vec<Ipv4Addr> {
         let named = self.router.iter().flat_map(|router| &router.relay_to.get_ref().0);
-        named.filter_map(|it| self.address_of(it)).filter(|target| !subnet.contains(target)).collect()
+        named.filter_map(|name| self.address_of(name)).filter(|target| !subnet.contains(target)).collect()
     }
 
     /// Returns the router's command `run` with IPv6 for the subnets that have a prefix in `configuration`.

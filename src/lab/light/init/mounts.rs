@@ -18,7 +18,7 @@ pub(super) const SYSROOT: &str = "/sysroot";
 pub(super) const ROOTS: &str = "/roots";
 /// The search path. It begins with the programs that take the place of those of an init.
 pub(super) const PATH: &str = "/run/lab:/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin";
-/// Those programs, with the signal that each sends to process 1.
+/// The commands that replace those of an init, with the signal that each sends to process 1.
 const SHUTDOWNS: [(&str, &str); 3] = [("reboot", "TERM"), ("halt", "USR1"), ("poweroff", "USR2")];
 const DEVICES: [&str; 5] = ["/dev/null", "/dev/zero", "/dev/full", "/dev/random", "/dev/urandom"];
 const DEVICE_LINKS: [(&str, &str); 4] = [
