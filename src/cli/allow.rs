@@ -1,4 +1,4 @@
-//! The option `--allow`, with which an operator accepts a harm by its name.
+//! The option `--allow`, which overrides a named safety check, such as the one against unbootable machines.
 
 use clap::builder::{PossibleValuesParser, TypedValueParser};
 use operator::plan::Harm;

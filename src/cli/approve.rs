@@ -1,4 +1,4 @@
-//! `bootfabric approve`: reads a proposal, and carries its request out on the present state of the fabric.
+//! `bootfabric approve`: reads a proposed change, and executes it against the current state of the fabric.
 
 mod check;
 mod input;

@@ -1,4 +1,4 @@
-//! `bootfabric backup`.
+//! `bootfabric backup`: writes keys, configuration and images into one file.
 
 use std::path::PathBuf;
 
@@ -107,7 +107,7 @@ pub(super) fn labels(fabric: &Fabric) -> anyhow::Result<(Vec<String>, Vec<String
         arch => format!("{}/{arch}", version.label()),
     };
     let (complete, others): (Vec<_>, Vec<_>) =
-        versions::list(fabric)?.into_iter().partition(|it| it.complete);
+        versions::list(fabric)?.into_iter().partition(|version| version.complete);
     Ok((complete.iter().map(label).collect(), others.iter().map(label).collect()))
 }
 

@@ -1,4 +1,4 @@
-//! What the commands for BMCs share: their options, the machines that they name, and the folded results.
+//! Code that the BMC commands share: options, the selection of machines, and results grouped by outcome.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;

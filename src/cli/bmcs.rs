@@ -297,8 +297,8 @@ fn trust(args: &TrustArgs) -> anyhow::Result<()> {
     if args.target.common.json {
         let machines = machines().map(|(name, result)| {
             let keys = result.as_ref().ok().and_then(Option::as_ref);
-            let present = keys.map(|it| &it.present);
-            let before = keys.and_then(|it| it.pinned.as_ref());
+            let present = keys.map(|keys| &keys.present);
+            let before = keys.and_then(|keys| keys.pinned.as_ref());
             json!({ "name": name, "fingerprint": present, "before": before, "error": error_json(result) })
         });
         print_json(&json!({ "machines": machines.collect::<Vec<_>>() }))?;

@@ -1,4 +1,4 @@
-//! `bootfabric boot`: lets machines boot a foreign image, or their local disk, once.
+//! `bootfabric boot`: one-time boots of a third-party image or of the local disk.
 
 use std::collections::BTreeMap;
 use std::time::Duration;

@@ -56,8 +56,9 @@ pub(crate) fn run(args: &Args) -> anyhow::Result<()> {
     let [name] = names.as_slice() else { bail!("a console shows one machine: name only one") };
     let configuration = &bmcs.configuration;
     let place = |name: &str| configuration.bmc(name).filter(|bmc| bmc.system.is_some()).map(Bmc::authority);
-    let is_shared = place(name)
-        .is_some_and(|own| configuration.names().any(|it| it != name && place(it).as_ref() == Some(&own)));
+    let is_shared = place(name).is_some_and(|own| {
+        configuration.names().any(|other| other != name && place(other).as_ref() == Some(&own))
+    });
     ensure!(
         !is_shared,
         "{name} shares its BMC with other machines, and IPMI cannot choose one: use the BMC's own console"

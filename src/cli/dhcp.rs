@@ -1,4 +1,4 @@
-//! `bootfabric dhcp`.
+//! `bootfabric dhcp`: stops DHCP on all nodes, or resumes it.
 
 use std::time::Duration;
 

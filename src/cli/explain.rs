@@ -1,4 +1,4 @@
-//! `bootfabric explain`.
+//! `bootfabric explain`: says why a machine does not boot.
 
 use anyhow::{Context, bail, ensure};
 use config::configuration::directory::Directory;
@@ -60,7 +60,8 @@ pub(crate) fn run(args: &Args) -> anyhow::Result<()> {
         }
         _ if args.log => bail!("--log prints the log of one machine: name only one"),
         _ => {
-            let texts: Vec<String> = all.iter().map(|it| terminal::explanation(it).join("\n")).collect();
+            let texts: Vec<String> =
+                all.iter().map(|explained| terminal::explanation(explained).join("\n")).collect();
             print_line(&Printable::lines(&texts.join("\n\n")).to_string())
         }
     }

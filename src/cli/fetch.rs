@@ -1,4 +1,4 @@
-//! `bootfabric fetch`.
+//! `bootfabric fetch`: downloads a file from all machines that have it.
 
 use std::net::SocketAddrV4;
 use std::path::PathBuf;

@@ -89,17 +89,20 @@ pub(crate) fn run(args: &Args) -> anyhow::Result<()> {
         eprintln!("{}", if is_lost { LOST_PEERS } else { "No machine has booted yet." });
     }
     let mut problems = BTreeMap::<&str, Vec<&str>>::new();
-    for Machine { name, report } in machines.iter().filter(|it| it.report.state != State::Reported) {
+    for Machine { name, report } in machines.iter().filter(|machine| machine.report.state != State::Reported)
+    {
         problems.entry(&report.problem).or_default().push(name);
     }
     for (problem, who) in problems {
         eprintln!("{}: {problem}", names::fold(who));
     }
-    let marked_machines =
-        MarkedMachines::ask(&args.target.node)?.unless_all(machines.iter().map(|it| it.name.as_str()));
-    let failing = machines.iter().filter(|it| matches!(it.report.state, State::Offline | State::Failed));
-    let failed =
-        marked_machines.sift(failing.map(|it| it.name.as_str()), "did not report their hardware").len();
+    let marked_machines = MarkedMachines::ask(&args.target.node)?
+        .unless_all(machines.iter().map(|machine| machine.name.as_str()));
+    let failing =
+        machines.iter().filter(|machine| matches!(machine.report.state, State::Offline | State::Failed));
+    let failed = marked_machines
+        .sift(failing.map(|machine| machine.name.as_str()), "did not report their hardware")
+        .len();
     ensure!(failed == 0, "{failed} of {} machines did not report their hardware", machines.len());
     Ok(())
 }

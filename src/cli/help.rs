@@ -204,8 +204,9 @@ mod tests {
     #[test]
     fn every_group_that_lists_has_ls() {
         let program = command();
-        let lists =
-            |command: &Command| command.get_about().is_some_and(|it| it.to_string().starts_with("List "));
+        let lists = |command: &Command| {
+            command.get_about().is_some_and(|about| about.to_string().starts_with("List "))
+        };
         for group in program.get_subcommands().flat_map(all_commands) {
             if group.get_subcommands().any(lists) {
                 assert!(is_listed(group, "ls"), "{}", group.get_name());

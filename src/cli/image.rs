@@ -151,7 +151,9 @@ fn default_version(fabric: &Fabric, name: &str, arch: Arch) -> anyhow::Result<St
 
 /// Returns the newest version of the image `name` for `arch` that was built here or elsewhere.
 fn last_version(fabric: &Fabric, name: &str, arch: Arch) -> anyhow::Result<Option<Version>> {
-    let is_meant = |it: &Version| it.name == name && it.arch == arch.to_string() && !it.is_foreign();
+    let is_meant = |candidate: &Version| {
+        candidate.name == name && candidate.arch == arch.to_string() && !candidate.is_foreign()
+    };
     Ok(versions::list(fabric)?.into_iter().find(is_meant))
 }
 
@@ -159,9 +161,13 @@ fn last_version(fabric: &Fabric, name: &str, arch: Arch) -> anyhow::Result<Optio
 /// It does not warn if the `selector` that the operator typed names a version.
 fn warn_of_older_source(fabric: &Fabric, selector: &str, source: &Version, new: &str) -> anyhow::Result<()> {
     let all = versions::list(fabric)?;
-    let mut newer =
-        all.iter().filter(|it| it.name == source.name).take_while(|it| it.version != source.version);
-    if let Some(newer) = newer.find(|it| it.version != new).filter(|_| !selector.contains(['@', '#'])) {
+    let mut newer = all
+        .iter()
+        .filter(|version| version.name == source.name)
+        .take_while(|version| version.version != source.version);
+    if let Some(newer) =
+        newer.find(|version| version.version != new).filter(|_| !selector.contains(['@', '#']))
+    {
         eprintln!(
             "Warning: this is a copy of {}, because {} does not exist for {}.",
             source.label(),
@@ -174,8 +180,9 @@ fn warn_of_older_source(fabric: &Fabric, selector: &str, source: &Version, new: 
 
 /// Returns the released versions of the image of `new` for the architectures that lack this version.
 fn left_behind<'a>(all: &'a [Version], new: &'a Version) -> impl Iterator<Item = &'a Version> {
-    let has_new = |arch: &str| all.iter().any(|it| it.arch == arch && it.label() == new.label());
-    all.iter().filter(move |it| it.released && it.name == new.name && !has_new(&it.arch))
+    let has_new =
+        |arch: &str| all.iter().any(|version| version.arch == arch && version.label() == new.label());
+    all.iter().filter(move |version| version.released && version.name == new.name && !has_new(&version.arch))
 }
 
 /// Signs `release` as a new version, and publishes it with the blobs in `build_store`.
@@ -304,11 +311,11 @@ fn list(args: &ListArgs) -> anyhow::Result<()> {
 fn state(version: &Version, cohorts: &[Cohort]) -> String {
     let BootedBy { named, others } = version.booted_by;
     let uses = uses(version, cohorts);
-    let is_certain = uses.iter().any(|it| it.certain);
+    let is_certain = uses.iter().any(|usage| usage.certain);
     let (one, many) = if is_certain { ("boots", "boot") } else { ("may boot", "may boot") };
     let mut why = String::new();
-    if uses.iter().any(|it| *it.reason != Reason::Released) {
-        let reasons: Vec<String> = uses.iter().map(|it| it.reason.to_string()).collect();
+    if uses.iter().any(|usage| *usage.reason != Reason::Released) {
+        let reasons: Vec<String> = uses.iter().map(|usage| usage.reason.to_string()).collect();
         why = format!(" ({})", reasons.join("; "));
     }
     let mut words = match (named, others) {
@@ -378,7 +385,7 @@ mod tests {
     use super::*;
 
     #[derive(clap::Parser)]
-    struct Alone {
+    struct TestCli {
         #[command(flatten)]
         args: Args,
     }
@@ -386,7 +393,7 @@ mod tests {
     #[test]
     fn help_names_all_sets_and_fits_80_columns() {
         use clap::CommandFactory;
-        let mut command = Alone::command();
+        let mut command = TestCli::command();
         command.build();
         command.clone().debug_assert();
         let build = command.find_subcommand_mut("build").unwrap();

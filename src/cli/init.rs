@@ -1,4 +1,4 @@
-//! `bootfabric init`.
+//! `bootfabric init`: creates a fabric.
 
 use std::net::Ipv4Addr;
 use std::path::PathBuf;

@@ -1,4 +1,4 @@
-//! What the program's own arguments say about every command: its name, `--json`, and the option `--message`.
+//! The arguments that all commands share: the subcommand's name, `--json` and `--message`.
 
 use std::sync::OnceLock;
 
@@ -13,7 +13,7 @@ static CURRENT: OnceLock<Invocation> = OnceLock::new();
 /// The command that was typed.
 #[derive(Debug, Default)]
 pub(super) struct Invocation {
-    /// Its words, such as `rollout start`.
+    /// The subcommand's words, such as `rollout start`.
     pub(super) command: String,
     /// What the operator says about the change.
     pub(super) message: String,

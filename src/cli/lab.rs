@@ -1,4 +1,4 @@
-//! `bootfabric lab`.
+//! `bootfabric lab`: tests images and networks in local virtual machines.
 
 mod client;
 mod deploy;

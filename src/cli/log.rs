@@ -20,17 +20,17 @@ pub(super) fn layer(modules: bool) -> Box<dyn Layer<Registry> + Send + Sync> {
         (true, true) => layer.without_time().boxed(),
         (true, false) => layer.boxed(),
         (false, is_journal) => layer
-            .event_format(ForOperator { has_time: !is_journal && !std::io::stderr().is_terminal() })
+            .event_format(OperatorFormat { has_time: !is_journal && !std::io::stderr().is_terminal() })
             .boxed(),
     }
 }
 
 /// Begins a warning as the commands do.
-struct ForOperator {
+struct OperatorFormat {
     has_time: bool,
 }
 
-impl<N: for<'a> FormatFields<'a> + 'static> FormatEvent<Registry, N> for ForOperator {
+impl<N: for<'a> FormatFields<'a> + 'static> FormatEvent<Registry, N> for OperatorFormat {
     fn format_event(
         &self,
         context: &FmtContext<'_, Registry, N>,

@@ -1,4 +1,4 @@
-//! `bootfabric machines`: other names of `config set` and `config check`, and the configuration as one text.
+//! `bootfabric machines`: aliases of `config set` and `config check`, and the active configuration as TOML.
 
 use std::ffi::OsString;
 use std::path::{Path, PathBuf};

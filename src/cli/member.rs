@@ -133,9 +133,9 @@ pub(super) fn request(args: &Args) -> Option<Request> {
 fn list(args: &ListArgs) -> anyhow::Result<()> {
     let fabric = args.target.open()?;
     let members = show::read(&args.target, &fabric)?;
-    let said =
+    let reported =
         identities::ask(&members.waiting.iter().collect::<Vec<_>>(), fabric.settings_with_port()?.http_port);
-    let listing = show::listing(&members, &said, args.waiting);
+    let listing = show::listing(&members, &reported, args.waiting);
     if args.target.common.json {
         return print_json(&listing);
     }

@@ -1,4 +1,4 @@
-//! The command line: the arguments here, their meaning in one module for each noun.
+//! The command line. This file defines the subcommands, and one module implements each.
 //!
 //! Data goes to standard output, messages go to standard error. Every listing has `--json`.
 

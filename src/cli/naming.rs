@@ -1,4 +1,4 @@
-//! The machines that commands can name, by what the configuration lists and a node has seen.
+//! Resolves machine names and addresses on the command line, from the configuration and from what a node has seen.
 
 use std::net::Ipv4Addr;
 use std::sync::Arc;

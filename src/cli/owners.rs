@@ -1,4 +1,4 @@
-//! The option with which an operator accepts that a version gives the data on machines' disks to another user.
+//! The option `--new-ids`, which accepts a version in which the owners of persistent data have other ids.
 
 use fabric::id::ObjectId;
 use image::accounts::PackedRoot;

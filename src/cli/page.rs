@@ -1,4 +1,4 @@
-//! `bootfabric page`: serves the page of the fabric on loopback.
+//! `bootfabric page`: serves the fabric's status page on the loopback interface.
 
 use std::path::PathBuf;
 

@@ -170,7 +170,8 @@ impl Output {
             "{} exists and is no proposal, so it was not replaced: name a new file after --propose",
             path.display()
         );
-        let directory = path.parent().filter(|it| !it.as_os_str().is_empty()).unwrap_or(Path::new("."));
+        let directory =
+            path.parent().filter(|parent| !parent.as_os_str().is_empty()).unwrap_or(Path::new("."));
         let file =
             tempfile::Builder::new().permissions(PermissionsExt::from_mode(0o666)).tempfile_in(directory);
         Ok(Self::Named(file.with_context(|| format!("cannot write {}", path.display()))?, path.to_owned()))

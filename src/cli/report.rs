@@ -112,8 +112,9 @@ fn add_fabric(document: &mut Document, target: &TargetArgs, fleet: &Changes) {
 
     let problems = fleet.overview.iter().flat_map(|overview| &overview.problems).take(MAX_EXPLAINED);
     let own = fleet.overview.as_ref().map(|overview| &overview.node);
-    let is_this = |it: &&Machine| Some(&it.name) == own && it.state != State::Operator;
-    let mut ids: Vec<&String> = fleet.machines.iter().filter(is_this).map(|it| &it.id).take(1).collect();
+    let is_this = |machine: &&Machine| Some(&machine.name) == own && machine.state != State::Operator;
+    let mut ids: Vec<&String> =
+        fleet.machines.iter().filter(is_this).map(|machine| &machine.id).take(1).collect();
     for problem in problems {
         if !ids.contains(&&problem.machine) {
             ids.push(&problem.machine);

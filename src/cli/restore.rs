@@ -1,4 +1,4 @@
-//! `bootfabric restore`.
+//! `bootfabric restore`: recovers a fabric from a backup or from a running machine.
 
 use std::net::{IpAddr, SocketAddr};
 use std::path::{Path, PathBuf};

@@ -103,7 +103,7 @@ struct StartArgs {
     turn: TurnArgs,
     /// Reboot method [default: as configured, or kexec]
     #[arg(long, value_name = "HOW", value_enum, hide_possible_values = true)]
-    restart: Option<How>,
+    restart: Option<RestartMethod>,
     /// Take silent machines for off, even if no canary is left
     #[arg(long)]
     all_off: bool,
@@ -152,7 +152,7 @@ impl PaceArgs {
 
 /// The values of `--restart`.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, clap::ValueEnum)]
-pub(crate) enum How {
+pub(crate) enum RestartMethod {
     /// Boot the new kernel directly, without firmware
     Kexec,
     /// Reboot through the firmware
@@ -163,13 +163,13 @@ pub(crate) enum How {
     External,
 }
 
-impl From<How> for Restart {
-    fn from(how: How) -> Self {
+impl From<RestartMethod> for Restart {
+    fn from(how: RestartMethod) -> Self {
         match how {
-            How::Kexec => Self::Kexec,
-            How::Firmware => Self::Firmware,
-            How::Soft => Self::Soft,
-            How::External => Self::External,
+            RestartMethod::Kexec => Self::Kexec,
+            RestartMethod::Firmware => Self::Firmware,
+            RestartMethod::Soft => Self::Soft,
+            RestartMethod::External => Self::External,
         }
     }
 }
@@ -303,7 +303,7 @@ impl GroupArgs {
     }
 }
 
-fn patience(text: &str) -> Result<u32, String> {
+fn parse_timeout(text: &str) -> Result<u32, String> {
     time::seconds_in(text, LEAST_TIMEOUT..=u32::MAX)
 }
 
@@ -355,6 +355,6 @@ mod tests {
 
     #[test]
     fn a_timeout_has_a_minimum() {
-        assert!(patience("9s").is_err() && patience("10") == Ok(10));
+        assert!(parse_timeout("9s").is_err() && parse_timeout("10") == Ok(10));
     }
 }

@@ -169,7 +169,7 @@ fn status(session: &Session) -> anyhow::Result<()> {
     let unsigned: Vec<_> = versions
         .iter()
         .filter(is_unsigned)
-        .filter(|it| it.is_booted())
+        .filter(|version| version.is_booted())
         .map(image::versions::Version::label)
         .collect();
     let can_sign = certificate.is_some() && image::secure_boot::check(&fabric, &keys, "").is_ok();

@@ -1,4 +1,4 @@
-//! `bootfabric seed`.
+//! `bootfabric seed`: serves files to many machines, without a fabric.
 
 use std::net::SocketAddrV4;
 use std::path::{Path, PathBuf};

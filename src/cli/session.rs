@@ -1,4 +1,4 @@
-//! Carries a [`Request`] out: collects the view, prints the plan's notes, asks its questions, and commits it.
+//! Executes a [`Request`]: collects the fabric's state, prints the plan's notes, asks for confirmation, and commits.
 //!
 //! No rule is here. `operator::plan` decides, and `operator::commit` publishes.
 

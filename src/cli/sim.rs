@@ -1,4 +1,4 @@
-//! `bootfabric lab sim`.
+//! `bootfabric lab sim`: simulates a swarm of many nodes in virtual time.
 
 use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};

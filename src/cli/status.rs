@@ -100,8 +100,10 @@ fn add_summary(answer: &mut Value, selection: &Selection, fleet: &Changes) {
         machine["state"] = json!(machine["mac"].as_str().and_then(|mac| states.get(mac)));
     }
     answer["needs_person"] = needs_person(selection, fleet).into();
-    answer["cold_start"] = json!(fleet.overview.iter().flat_map(|it| &it.cold_start).collect::<Vec<_>>());
-    answer["conflicts"] = json!(fleet.overview.iter().flat_map(|it| &it.conflicts).collect::<Vec<_>>());
+    answer["cold_start"] =
+        json!(fleet.overview.iter().flat_map(|overview| &overview.cold_start).collect::<Vec<_>>());
+    answer["conflicts"] =
+        json!(fleet.overview.iter().flat_map(|overview| &overview.conflicts).collect::<Vec<_>>());
 }
 
 fn show(args: &Args) -> anyhow::Result<()> {

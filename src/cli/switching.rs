@@ -111,7 +111,7 @@ impl Switched {
     pub(super) fn print(&self) -> anyhow::Result<()> {
         let texts = self
             .machines()
-            .map(|(name, result)| (name, result.as_ref().map(|it| describe(self.action, *it))));
+            .map(|(name, result)| (name, result.as_ref().map(|outcome| describe(self.action, *outcome))));
         lines(texts).iter().try_for_each(|line| print_line(line))
     }
 

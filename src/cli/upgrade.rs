@@ -1,4 +1,4 @@
-//! `bootfabric upgrade`: gives this program to all versions and all nodes. `operator::plan::upgrade` decides each step.
+//! `bootfabric upgrade`: upgrades all image versions and nodes to this program. The steps are in `operator::plan::upgrade`.
 
 pub(super) mod behind;
 mod builds;

@@ -1,4 +1,4 @@
-//! The one way in which a command waits: it follows the node's feed of changes, and looks again after each.
+//! The wait loop of all commands: follows the node's change feed, and tests a condition after each change.
 
 use std::time::{Duration, Instant};
 
@@ -7,21 +7,21 @@ use node::control::fleet::Query;
 
 use super::args::NodeArgs;
 
-/// Longest time between two looks, in seconds. Timeouts, and some facts of the node, are not in the feed.
+/// Longest time between two polls, in seconds. Timeouts, and some facts of the node, are not in the feed.
 const TICK: u64 = 1;
-/// How long the node may be away. It restarts in an upgrade, and after a change of IPv4 or IPv6.
+/// How long the node may be unreachable. It restarts in an upgrade, and after a change of IPv4 or IPv6.
 const RESTART: Duration = Duration::from_secs(5);
 /// Pause before a node that does not answer is asked again.
 const RETRY: Duration = Duration::from_millis(250);
 /// How long a node needs to find its peers again.
 const REJOIN: Duration = Duration::from_secs(10);
 
-/// What a waiting command sees.
+/// The state of the fabric that a waiting command polls.
 pub(in crate::cli) struct Watch {
     /// All machines, and the overview.
     pub(super) fleet: Changes,
     began: Instant,
-    /// When this computer's node was first and last seen to be cut off or away, unless that is over.
+    /// When this computer's node was first and last seen to be cut off or unreachable; `None` once it has recovered.
     outage: Option<(Instant, Instant)>,
 }
 
@@ -50,13 +50,13 @@ impl Watch {
     }
 }
 
-/// Calls `look` after each change and each second, until it returns a result or fails.
+/// Calls `poll` after each change and each second, until it returns a result or fails.
 ///
 /// # Errors
-/// Also if the node stays away.
+/// The error of `poll`, or that of a node that stays unreachable.
 pub(super) fn until<T>(
     node: &NodeArgs,
-    mut look: impl FnMut(&Watch) -> anyhow::Result<Option<T>>,
+    mut poll: impl FnMut(&Watch) -> anyhow::Result<Option<T>>,
 ) -> anyhow::Result<T> {
     let began = Instant::now();
     let mut watch = Watch { fleet: next(node, None)?, began, outage: None };
@@ -64,7 +64,7 @@ pub(super) fn until<T>(
     let mut has_restarted = false;
     loop {
         watch.note_outage(watch.is_cut_off() || has_restarted);
-        if let Some(result) = look(&watch)? {
+        if let Some(result) = poll(&watch)? {
             return Ok(result);
         }
         if watch.is_cut_off() && !was_cut_off {

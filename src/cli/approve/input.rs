@@ -9,7 +9,7 @@ use nix::poll::{PollFd, PollFlags, PollTimeout, poll};
 
 /// How long a sender may send nothing.
 pub(super) const TIMEOUT: Duration = Duration::from_secs(60);
-/// The same before the first byte, if the proposal may be an image: the connection is open while the proposer builds.
+/// The timeout for the first byte, if the proposal may be an image: the connection is open while the proposer builds.
 pub(super) const BUILD_TIMEOUT: Duration = Duration::from_hours(6);
 /// The waiting time that each byte earns. A sender must average 10 kB/s.
 const PER_BYTE: Duration = Duration::from_micros(100);

@@ -19,7 +19,7 @@ use crate::cli::rollout::commands::check_syntax;
 /// The file as it is written. Field names are an interface.
 #[derive(Deserialize)]
 #[serde(deny_unknown_fields, rename_all = "kebab-case")]
-struct Written {
+struct PolicyFile {
     name: String,
     changes: OneOrMany<Right>,
     groups: Option<OneOrMany<String>>,
@@ -59,8 +59,8 @@ pub(super) fn read(path: &Path) -> anyhow::Result<Approver> {
     approver(written).with_context(|| path.display().to_string())
 }
 
-fn approver(written: Written) -> anyhow::Result<Approver> {
-    let Written { name, changes, groups, images, secrets, canary, soak, max_down, drain, health, resume } =
+fn approver(written: PolicyFile) -> anyhow::Result<Approver> {
+    let PolicyFile { name, changes, groups, images, secrets, canary, soak, max_down, drain, health, resume } =
         written;
     ensure!(
         !name.is_empty() && name == plain_name(&name),

@@ -47,7 +47,7 @@ pub(super) fn run(args: &Args) -> anyhow::Result<()> {
     args.target.refuse_other_node(&fabric)?;
     let settings = fabric.settings()?;
     let known = load::signed(&args.target, &fabric, &settings)?;
-    let mut waiting = Waiting {
+    let mut waiting = NameQueue {
         names: expand(&args.names).map_err(anyhow::Error::msg)?,
         seen: known.configuration.by_hardware().map(|(key, _)| key.to_string()).collect(),
     };
@@ -74,12 +74,12 @@ pub(super) fn run(args: &Args) -> anyhow::Result<()> {
 }
 
 /// The names that are left, with the next one at the end, and the machines that have a name already.
-struct Waiting {
+struct NameQueue {
     names: Vec<String>,
     seen: BTreeSet<String>,
 }
 
-impl Waiting {
+impl NameQueue {
     /// Names the machines whose firmware sent a request in the last `seconds`, earliest first.
     fn take(&mut self, mut machines: Vec<MachineEntry>, seconds: u64) -> Vec<(String, String)> {
         machines.retain(|machine| {
@@ -105,8 +105,10 @@ mod tests {
             });
             serde_json::from_value(json).unwrap()
         };
-        let mut waiting =
-            Waiting { names: vec!["n3".into(), "n2".into(), "n1".into()], seen: ["known".to_owned()].into() };
+        let mut waiting = NameQueue {
+            names: vec!["n3".into(), "n2".into(), "n1".into()],
+            seen: ["known".to_owned()].into(),
+        };
         let seen = vec![
             machine("known", "dhcp", 0),
             machine("second", "dhcp", 1),

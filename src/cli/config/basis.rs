@@ -1,4 +1,4 @@
-//! What `config check`, `render` and `diff` read files against: a fabric, or in CI only its settings.
+//! Chooses the settings for `config check`, `render` and `diff`: the fabric's, or assumed ones if there is no fabric.
 
 use fabric::trust::{Settings, Subnet};
 use ipnet::Ipv4Net;

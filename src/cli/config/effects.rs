@@ -1,4 +1,4 @@
-//! Names the machines whose next version, hardware, address or secrets a new configuration changes, and its restarts.
+//! Previews a new configuration: which machines get another version, hardware, address or secret, and what restarts.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -64,8 +64,9 @@ impl Effects {
         let listed = || names.iter().copied().map(Some);
 
         let rollouts = fabric.rollouts();
-        let choosers = sides
-            .map(|it| Chooser::new(it.heads, it.settings, &it.config.configuration, borrowed(&rollouts)));
+        let choosers = sides.map(|side| {
+            Chooser::new(side.heads, side.settings, &side.config.configuration, borrowed(&rollouts))
+        });
         let unlisted = new.config.configuration.allows_strangers().then_some(None);
         let versions = compare(listed().chain(unlisted), |machine| {
             let boots = choosers.each_ref().map(|chooser| {
@@ -85,8 +86,9 @@ impl Effects {
         });
         hardware.retain(|effect| !effect.old.is_empty() && !effect.new.is_empty());
         let addresses = compare(listed(), |name| {
-            configurations
-                .map(|it| it.addresses_of(name.unwrap_or_default()).iter().map(ToString::to_string).collect())
+            configurations.map(|configuration| {
+                configuration.addresses_of(name.unwrap_or_default()).iter().map(ToString::to_string).collect()
+            })
         });
         let secrets = |side: &Side<'_>, name: &str| {
             let LoadedConfig { files, configuration } = side.config;

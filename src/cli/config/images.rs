@@ -24,13 +24,13 @@ pub(super) struct Releases<'a> {
 }
 
 /// A release, with the name of its image or version.
-pub(super) struct Found {
+pub(super) struct NamedRelease {
     pub(super) name: String,
     id: ObjectId,
     pub(super) release: Release,
 }
 
-impl Found {
+impl NamedRelease {
     pub(super) fn is_foreign(&self) -> bool {
         model::foreign::is_release(&self.release)
     }
@@ -65,13 +65,13 @@ impl<'a> Releases<'a> {
     }
 
     /// Returns the release of `image`, or of the default image. One without the architecture gives the release that it has.
-    pub(super) fn of(&self, image: Option<&str>) -> Option<Found> {
+    pub(super) fn of(&self, image: Option<&str>) -> Option<NamedRelease> {
         let heads = &self.fabric.heads;
         let image = image.or(self.settings.image.as_deref())?;
         let name = self.rolled_out.get(image).map_or(image, String::as_str);
         let id =
             find_release(heads, name, Some(self.arch)).or_else(|_| find_release(heads, name, None)).ok()?;
-        Some(Found { name: name.to_owned(), id, release: self.fabric.release(id).ok().flatten()? })
+        Some(NamedRelease { name: name.to_owned(), id, release: self.fabric.release(id).ok().flatten()? })
     }
 }
 
@@ -81,7 +81,7 @@ pub(in crate::cli) struct Roots(RefCell<BTreeMap<ObjectId, SharedImage>>);
 
 impl Roots {
     /// Opens the root of a release, if the store has all of it.
-    pub(super) fn open(&self, fabric: &Fabric, found: &Found) -> Option<anyhow::Result<SharedImage>> {
+    pub(super) fn open(&self, fabric: &Fabric, found: &NamedRelease) -> Option<anyhow::Result<SharedImage>> {
         if let Some(image) = self.0.borrow().get(&found.id) {
             return Some(Ok(image.clone()));
         }

@@ -82,7 +82,7 @@ pub(super) fn preview(
     settings: &Settings,
 ) -> anyhow::Result<LoadedConfig> {
     let checks = Checks { is_thorough: false, allows_private_keys: true };
-    let checked = secrets.read(path).and_then(|folder| Checked::of(folder, fabric, settings, checks));
+    let checked = secrets.read(path).and_then(|folder| CheckedConfig::of(folder, fabric, settings, checks));
     Ok(checked.map_err(|error| listed(path, error))?.loaded)
 }
 
@@ -97,20 +97,20 @@ pub(in crate::cli) fn review(
     checks: Checks,
     roots: &Roots,
 ) -> anyhow::Result<Reviewed> {
-    let checked = Checked::of(folder, fabric, settings, checks)?;
+    let checked = CheckedConfig::of(folder, fabric, settings, checks)?;
     let Faults { errors, others } = checked.faults(fabric, settings, roots);
     Ok(Reviewed { config: checked.loaded, errors, faults: others.problems, remarks: others.notes })
 }
 
 /// A valid configuration.
-struct Checked {
+struct CheckedConfig {
     folder: Folder,
     loaded: LoadedConfig,
     notes: Vec<Problem>,
     is_thorough: bool,
 }
 
-impl Checked {
+impl CheckedConfig {
     /// Checks the files of a `folder`, without looking into roots.
     fn of(
         mut folder: Folder,
@@ -163,7 +163,8 @@ impl Checked {
     fn faults(&self, fabric: Option<&Fabric>, settings: &Settings, roots: &Roots) -> Faults {
         let Faults { mut errors, others: mut findings } =
             self.faults_on(Arch::X86_64, fabric, settings, roots);
-        if fabric.is_some_and(|it| arch::ALL.into_iter().all(|arch| arch::has_image(&it.heads, arch))) {
+        if fabric.is_some_and(|fabric| arch::ALL.into_iter().all(|arch| arch::has_image(&fabric.heads, arch)))
+        {
             findings =
                 Findings::of_both(findings, self.faults_on(Arch::Aarch64, fabric, settings, roots).others);
         }
@@ -179,7 +180,8 @@ impl Checked {
     fn faults_on(&self, arch: Arch, fabric: Option<&Fabric>, settings: &Settings, roots: &Roots) -> Faults {
         let LoadedConfig { files, configuration } = &self.loaded;
         let releases = fabric.map(|fabric| Releases::new(fabric, settings, configuration, arch));
-        let release_of = |image: Option<&str>| releases.as_ref()?.of(image).filter(|it| !it.is_foreign());
+        let release_of =
+            |image: Option<&str>| releases.as_ref()?.of(image).filter(|release| !release.is_foreign());
         let root_of = |image: Option<&str>| {
             let found = release_of(image)?;
             Some((found.name.clone(), roots.open(fabric?, &found)?))
@@ -192,9 +194,9 @@ impl Checked {
 /// Checks that machines can get a version of `image`. A rollout gives them one even if none is released.
 fn has_image(fabric: &Fabric, image: &str) -> Result<(), String> {
     let is_rolled_out = || {
-        fabric.rollouts().iter().any(|(_, it)| {
-            it.moved_image() == Some(image)
-                && it.versions().all(|label| review::has_image(&fabric.heads, &label).is_ok())
+        fabric.rollouts().iter().any(|(_, rollout)| {
+            rollout.moved_image() == Some(image)
+                && rollout.versions().all(|label| review::has_image(&fabric.heads, &label).is_ok())
         })
     };
     review::has_image(&fabric.heads, image).or_else(|why| if is_rolled_out() { Ok(()) } else { Err(why) })

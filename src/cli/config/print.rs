@@ -62,7 +62,7 @@ pub(super) fn difference(difference: &Difference, mut to: impl Write) -> anyhow:
     reach(difference, to)
 }
 
-/// Prints what changes between the `old` and the `new` files, and leaves out nothing but secrets: a stranger wrote them.
+/// Prints what changes between the `old` and the `new` files, and leaves out nothing but secrets: someone else wrote them.
 pub(super) fn in_full(
     difference: &Difference,
     old: &ConfigurationFiles,

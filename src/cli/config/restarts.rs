@@ -83,7 +83,7 @@ fn of_changes<'a>(
 ) -> anyhow::Result<Restarts<'a>> {
     let machines: Vec<_> = changes.systems().collect();
     let releases = Releases::new(fabric, settings, &old.configuration, Arch::X86_64);
-    let images = Stored { fabric, releases, roots, known: RefCell::default() };
+    let images = StoredImages { fabric, releases, roots, known: RefCell::default() };
     restarts::find([&old.configuration, &new.configuration], &machines, &images, is_thorough)
 }
 
@@ -139,7 +139,7 @@ impl Restart {
 }
 
 /// The images in the store.
-struct Stored<'a> {
+struct StoredImages<'a> {
     fabric: &'a Fabric,
     releases: Releases<'a>,
     roots: &'a Roots,
@@ -155,7 +155,7 @@ enum Content {
     Foreign,
 }
 
-impl Stored<'_> {
+impl StoredImages<'_> {
     fn content(&self, image: Option<&str>) -> Content {
         let open = || match self.releases.of(image) {
             Some(found) if found.is_foreign() => Content::Foreign,
@@ -171,7 +171,7 @@ impl Stored<'_> {
     }
 }
 
-impl Images for Stored<'_> {
+impl Images for StoredImages<'_> {
     fn os(&self, image: Option<&str>) -> Option<Os> {
         match self.content(image) {
             Content::Root(_, os) => Some(os),

@@ -1,4 +1,4 @@
-//! `bootfabric config set`: reads the files, and prints what they change. `operator::plan::set_config` decides.
+//! `bootfabric config set`: reads the files, and prints what they change. The rules are in `operator::plan::set_config`.
 
 use std::io::IsTerminal;
 use std::path::Path;

@@ -11,7 +11,7 @@ use serde::Serialize;
 
 use crate::cli::rollout::commands::TurnArgs;
 use crate::cli::rollout::rules::Outlook;
-use crate::cli::rollout::{How, PaceArgs, print, wait};
+use crate::cli::rollout::{PaceArgs, RestartMethod, print, wait};
 use crate::cli::session::Session;
 
 const REPLACED: &str =
@@ -34,7 +34,7 @@ pub(super) struct WaveArgs {
     turn: TurnArgs,
     /// Reboot method [default: as configured, or kexec]
     #[arg(long, value_name = "HOW", value_enum, hide_possible_values = true)]
-    restart: Option<How>,
+    restart: Option<RestartMethod>,
     /// Return as soon as the waves are signed
     #[arg(long)]
     no_wait: bool,
@@ -102,14 +102,14 @@ mod tests {
     use super::*;
 
     #[derive(Parser)]
-    struct Alone {
+    struct TestCli {
         #[command(flatten)]
         waves: WaveArgs,
     }
 
     #[test]
     fn a_policy_gives_waves_the_defaults_of_the_command_line() {
-        let typed = Alone::parse_from(["set", "--waves"]).waves.request().unwrap();
+        let typed = TestCli::parse_from(["set", "--waves"]).waves.request().unwrap();
         assert_eq!(typed, request::Waves::default());
     }
 }

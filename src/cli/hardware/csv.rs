@@ -20,9 +20,9 @@ pub(super) fn lines(machines: &[Machine]) -> Vec<String> {
 
 fn row(Machine { name, report }: &Machine) -> String {
     let unknown = Hardware::default();
-    let it = report.hardware.as_ref().unwrap_or(&unknown);
-    let lines = it.lines(Detail::Full);
-    let processors = &it.processors;
+    let hardware = report.hardware.as_ref().unwrap_or(&unknown);
+    let lines = hardware.lines(Detail::Full);
+    let processors = &hardware.processors;
     let joined = |texts: Vec<&str>| text(&texts.join(SEPARATOR));
     let labelled = |labels: &[&str]| {
         joined(
@@ -30,20 +30,26 @@ fn row(Machine { name, report }: &Machine) -> String {
         )
     };
     let number = |number: u64| if number == 0 { String::new() } else { number.to_string() };
-    let connected = || it.ports.iter().filter(|port| !port.switch.is_empty());
+    let connected = || hardware.ports.iter().filter(|port| !port.switch.is_empty());
     let mut cells = vec![text(name), report.mac.clone()];
-    cells.extend([&it.vendor, &it.model, &it.serial, &it.uuid, &it.firmware].map(|it| text(it)));
-    cells.extend([&it.firmware_type, &it.secure_boot, &it.tpm, &processors.model].map(|it| text(it)));
+    cells.extend(
+        [&hardware.vendor, &hardware.model, &hardware.serial, &hardware.uuid, &hardware.firmware]
+            .map(|value| text(value)),
+    );
+    cells.extend(
+        [&hardware.firmware_type, &hardware.secure_boot, &hardware.tpm, &processors.model]
+            .map(|value| text(value)),
+    );
     cells
         .extend([processors.sockets, processors.cores, processors.threads].map(|count| number(count as u64)));
     cells.extend([
-        number(it.memory.installed() >> 20),
+        number(hardware.memory.installed() >> 20),
         labelled(&["memory"]),
         labelled(&["gpu"]),
         labelled(&["accelerator", "display", "network", "storage"]),
         labelled(&["disk"]),
         labelled(&["port"]),
-        it.bmc.map_or_default(|address| address.to_string()),
+        hardware.bmc.map_or_default(|address| address.to_string()),
         joined(connected().map(|port| port.switch.as_str()).collect()),
         joined(connected().map(|port| port.switch_port.as_str()).collect()),
         text(&report.problem),
@@ -83,8 +89,9 @@ mod tests {
 
     #[test]
     fn each_value_is_below_its_title() {
-        let machine =
-            Machine::example("n1", |it| (it.cards, it.disks, it.ports[0].speed) = Default::default());
+        let machine = Machine::example("n1", |hardware| {
+            (hardware.cards, hardware.disks, hardware.ports[0].speed) = Default::default();
+        });
         assert_eq!(
             row(&machine),
             "n1,52:54:00:00:00:01,Acme,R1,S-n1,,v2,,,,,,,,65536,64 GiB: 4 x 16 GiB DDR4,,,,\

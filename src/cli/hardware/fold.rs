@@ -27,13 +27,18 @@ impl Kind<'_> {
 
 /// Returns the output for the machines that have reported. The differences come last, where a terminal shows them.
 pub(super) fn lines(machines: &[Machine]) -> Vec<String> {
-    let reported: Vec<(&str, &Hardware)> =
-        machines.iter().filter_map(|it| Some((it.name.as_str(), it.report.hardware.as_ref()?))).collect();
+    let reported: Vec<(&str, &Hardware)> = machines
+        .iter()
+        .filter_map(|machine| Some((machine.name.as_str(), machine.report.hardware.as_ref()?)))
+        .collect();
     let mut output = match reported.as_slice() {
         [] => return Vec::new(),
         [(name, hardware)] => {
             let lines = hardware.lines(Detail::Full);
-            return [(*name).to_owned()].into_iter().chain(lines.iter().map(|it| shown(' ', it))).collect();
+            return [(*name).to_owned()]
+                .into_iter()
+                .chain(lines.iter().map(|line| shown(' ', line)))
+                .collect();
         }
         several => table(several),
     };
@@ -51,7 +56,7 @@ pub(super) fn lines(machines: &[Machine]) -> Vec<String> {
             .sort_by_key(|kind| (Reverse((kind.names.len(), kind.lines.len())), kind.names.first().copied()));
         let Some((usual, others)) = kinds.split_first() else { continue };
         output.extend([String::new(), usual.title()]);
-        output.extend(usual.lines.iter().filter(|(label, _)| *label != MODULE).map(|it| shown(' ', it)));
+        output.extend(usual.lines.iter().filter(|(label, _)| *label != MODULE).map(|line| shown(' ', line)));
         for other in others {
             let verb = if other.names.len() == 1 { "differs" } else { "differ" };
             let title = format!("{} {verb} from {}", other.title(), fold(usual.names.iter().copied()));
@@ -101,11 +106,11 @@ mod tests {
     fn a_missing_module_and_a_slow_link_stand_out() {
         let machines = [
             Machine::example("n1", |_| ()),
-            Machine::example("n2", |it| {
-                it.memory.modules.remove(2);
+            Machine::example("n2", |hardware| {
+                hardware.memory.modules.remove(2);
             }),
-            Machine::example("n3", |it| it.bmc = None),
-            Machine::example("n4", |it| it.ports[0].speed = Some(2500)),
+            Machine::example("n3", |hardware| hardware.bmc = None),
+            Machine::example("n4", |hardware| hardware.ports[0].speed = Some(2500)),
             Machine::example("n10", |_| ()),
         ];
         let expected = "\

@@ -183,7 +183,7 @@ pub(super) fn run(args: BuildArgs, draft: Option<Draft>) -> anyhow::Result<()> {
         let derived = Derived::check(fabric, recipe, from, options, update)?;
         check_version(derived.cmdline())?;
         let (built, modules) = derived.build(fabric, &build_store, &bars)?;
-        Made { built, modules, wants_shell: false, reused_system: false }
+        NewImage { built, modules, wants_shell: false, reused_system: false }
     } else {
         if let Some(last) = last.as_ref().filter(|_| !args.defaults) {
             kept = follow(last, &mut options, recipe.is_some(), &build_store);
@@ -215,7 +215,7 @@ pub(super) fn run(args: BuildArgs, draft: Option<Draft>) -> anyhow::Result<()> {
         }
         let mut built = build_with(&request, wanted, &shim, &fabric.trust_root, &build_store, &bars)?;
         built.notes.extend(variant_note);
-        Made { built, modules: request.modules, wants_shell: request.shell, reused_system }
+        NewImage { built, modules: request.modules, wants_shell: request.shell, reused_system }
     };
     if let Some(draft) = draft {
         for warning in report::warnings(&made.built, &made.modules, made.wants_shell, private) {
@@ -224,7 +224,7 @@ pub(super) fn run(args: BuildArgs, draft: Option<Draft>) -> anyhow::Result<()> {
         return proposed::write(draft, &build_store, &made.built.release, has_version);
     }
     let id = add(&session, &build_store, &mut made.built.release, None, &bars)?;
-    let Made { built, modules, wants_shell, reused_system } = made;
+    let NewImage { built, modules, wants_shell, reused_system } = made;
     let report = Report { id, built: &built, modules: &modules, last: last.as_ref(), wants_shell };
     if args.target.common.json {
         let mut value = report.json()?;
@@ -237,7 +237,7 @@ pub(super) fn run(args: BuildArgs, draft: Option<Draft>) -> anyhow::Result<()> {
 }
 
 /// A new image, with what the report says about its build.
-struct Made {
+struct NewImage {
     built: Built,
     modules: Vec<String>,
     wants_shell: bool,

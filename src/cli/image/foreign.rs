@@ -1,4 +1,4 @@
-//! `bootfabric image add`, and what the other commands of `image` do for a foreign image.
+//! `bootfabric image add`, and the other `image` commands for a third-party image, such as an installer.
 
 use std::path::PathBuf;
 
@@ -185,6 +185,6 @@ fn with_manifest(mut value: Value, Manifest { bios, uefi, files, .. }: &Manifest
     value["bios"] = bios.is_some().into();
     value["uefi"] = uefi.is_some().into();
     value["files"] =
-        files.iter().map(|(name, it)| json!({ "name": name, "bytes": it.end - it.start })).collect();
+        files.iter().map(|(name, range)| json!({ "name": name, "bytes": range.end - range.start })).collect();
     value
 }

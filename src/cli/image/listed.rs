@@ -27,9 +27,9 @@ pub(super) struct Listed<'a> {
 pub(super) struct Use<'a> {
     #[serde(flatten)]
     pub(super) reason: &'a Reason,
-    /// Those that the configuration lists.
+    /// The machines that the configuration lists.
     machines: &'a [String],
-    /// Whether all others are among them.
+    /// Whether the machines that the configuration does not list boot the version for this reason.
     unlisted: bool,
     /// False if their steps in a rollout decide between this version and another.
     pub(super) certain: bool,

@@ -89,7 +89,7 @@ pub(in crate::cli) fn present(pending: &Pending<'_>, released: &[Version]) -> an
         return Ok(());
     }
     let cohorts = versions::cohorts(&fabric).unwrap_or_default();
-    let changed = all.iter().filter(|version| released.iter().any(|it| it.id == version.id));
+    let changed = all.iter().filter(|version| released.iter().any(|other| other.id == version.id));
     pending
         .session
         .print_json(&changed.map(|version| Listed::new(version, &all, &cohorts)).collect::<Vec<_>>())
@@ -102,7 +102,7 @@ fn print_orders(target: &TargetArgs, fabric: &Fabric) -> anyhow::Result<()> {
         return Ok(());
     }
     let machines = target.node.machines().unwrap_or_default();
-    let ordered = fold(machines.iter().filter(|it| !it.next_boot.is_empty()).map(Machine::label));
+    let ordered = fold(machines.iter().filter(|machine| !machine.next_boot.is_empty()).map(Machine::label));
     if !ordered.is_empty() {
         eprintln!(
             "An order to boot once comes first for {}: see `bootfabric boot ls`.",

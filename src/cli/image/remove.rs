@@ -37,7 +37,7 @@ pub(in crate::cli) fn present(pending: &Pending<'_>, removed: &[Version]) -> any
         let versions = versions::list(&session.open()?)?;
         let next = match versions
             .iter()
-            .find(|it| it.released && it.name == version.name && it.arch == version.arch)
+            .find(|other| other.released && other.name == version.name && other.arch == version.arch)
         {
             Some(successor) => format!("{} from the rollout takes its place", successor.label()),
             None => "`bootfabric image release` chooses another one".to_owned(),
@@ -46,7 +46,10 @@ pub(in crate::cli) fn present(pending: &Pending<'_>, removed: &[Version]) -> any
     }
     if removed.iter().any(Version::is_booted) {
         let changed = session.open()?;
-        let outlooks = removed.iter().filter(|it| it.is_booted()).filter_map(|it| outlook(&changed, it));
+        let outlooks = removed
+            .iter()
+            .filter(|version| version.is_booted())
+            .filter_map(|version| outlook(&changed, version));
         let sentences: BTreeSet<String> = outlooks.flat_map(|outlook| outlook.sentences("")).collect();
         sentences.iter().for_each(|sentence| eprintln!("{sentence}"));
     }

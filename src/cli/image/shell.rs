@@ -150,8 +150,13 @@ pub(super) fn run(args: &ShellArgs) -> anyhow::Result<()> {
         return report_nothing(args, &changes);
     };
     let modules = rebuild.modules().to_vec();
-    let saving =
-        Saving { args, session: &session, build_store: &build_store, last: last.as_ref(), base: &found };
+    let saving = VersionWriter {
+        args,
+        session: &session,
+        build_store: &build_store,
+        last: last.as_ref(),
+        base: &found,
+    };
     let (id, built) = saving.run(rebuild, &tree.root(), version).map_err(|error| {
         anyhow!(
             "{error:#}\nNo version was made, and your changes are kept. To try again: {}",
@@ -187,7 +192,7 @@ fn work_in(root: &Path, command: &[String], release: &Release) -> anyhow::Result
 }
 
 /// Makes a version of a changed root.
-struct Saving<'a> {
+struct VersionWriter<'a> {
     args: &'a ShellArgs,
     session: &'a Session,
     build_store: &'a BuildStore,
@@ -197,7 +202,7 @@ struct Saving<'a> {
     last: Option<&'a Version>,
 }
 
-impl Saving<'_> {
+impl VersionWriter<'_> {
     fn run(&self, rebuild: Rebuild<'_>, root: &Path, version: String) -> anyhow::Result<(ObjectId, Built)> {
         let bars = Bars::default();
         let update = Update {

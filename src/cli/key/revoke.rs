@@ -1,4 +1,4 @@
-//! `bootfabric key revoke`.
+//! `bootfabric key revoke`: permanently revokes a key on all nodes.
 
 use anyhow::{Context, bail};
 use config::configuration::names::fold;

@@ -20,7 +20,7 @@ pub(super) const NAME: &str = "name";
 
 /// A running lab.
 pub(super) struct Client {
-    /// Its directory.
+    /// The lab's directory.
     pub(super) directory: PathBuf,
 }
 

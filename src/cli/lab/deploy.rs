@@ -106,9 +106,9 @@ pub(super) fn deploy(args: &DeployArgs) -> anyhow::Result<()> {
 }
 
 /// Ends a lab when this process ends, in whatever way, unless it is released before.
-struct Tether(ChildStdin);
+struct LabGuard(ChildStdin);
 
-impl Tether {
+impl LabGuard {
     fn release(mut self) -> anyhow::Result<()> {
         self.0.write_all(b"\n").context("the lab has stopped")
     }
@@ -124,7 +124,7 @@ impl Tether {
 }
 
 /// Starts a lab in the background.
-fn start(file: &Path, keep: Option<&Path>) -> anyhow::Result<(Client, Tether)> {
+fn start(file: &Path, keep: Option<&Path>) -> anyhow::Result<(Client, LabGuard)> {
     let topology = validate::checked(file)?;
     let name = topology.name();
     ensure!(
@@ -155,7 +155,7 @@ fn start(file: &Path, keep: Option<&Path>) -> anyhow::Result<(Client, Tether)> {
     }
     let log = work.path().join(LOG);
     let mut main_process = work.start(words, &log)?;
-    let tether = Tether(main_process.stdin.take().context("the lab has no input")?);
+    let tether = LabGuard(main_process.stdin.take().context("the lab has no input")?);
     let lab = Client::at(work.path());
     await_start(&mut main_process, &lab, &log)?;
     if let Some(copy) = copy {
@@ -181,7 +181,7 @@ fn await_start(main_process: &mut Child, lab: &Client, log: &Path) -> anyhow::Re
 
 /// Creates the lab and handles commands until one of them stops it.
 pub(super) fn keep(args: &KeepArgs) -> anyhow::Result<()> {
-    Tether::watch();
+    LabGuard::watch();
     let topology = Topology::read_with(&args.file, &|_| prepare::open(&args.home)?.settings())?;
     if let Some(folder) = args.file.parent() {
         std::env::set_current_dir(folder)?;

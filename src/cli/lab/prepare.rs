@@ -176,7 +176,7 @@ pub(super) fn check_sources(topology: &Topology, folder: &Path) -> anyhow::Resul
         };
         check().with_context(|| format!("image.{name}.source"))?;
         let built: Option<Vec<_>> =
-            image.builds().iter().map(|it| arch_of(&folder.join(&image.source), it)).collect();
+            image.builds().iter().map(|build| arch_of(&folder.join(&image.source), build)).collect();
         if let Some(machine) = built.and_then(|built| topology.machine_without(name, &built)) {
             bail!(
                 "image.{name} is not built for the architecture of machine.{machine}: set `arch` in one of them"

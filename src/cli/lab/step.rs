@@ -289,7 +289,7 @@ struct Line {
 /// A step of a script.
 #[derive(Debug)]
 pub(super) struct ScriptStep {
-    /// Its line, from 1.
+    /// The line number, from 1.
     pub(super) number: usize,
     /// The line as it is written.
     pub(super) text: String,

@@ -1,7 +1,7 @@
 //! What `member` and `status` show about the keys of machines.
 //!
 //! Nodes forget a machine three days after it went offline, and all of them after a power cut. So `member admit` also
-//! keeps what each machine said in the fabric's directory. That file only serves to explain a new key.
+//! saves each machine's reported identity in the fabric's directory. That file only serves to explain a new key.
 
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
@@ -26,13 +26,13 @@ const TIMEOUT: Duration = Duration::from_secs(8);
 /// Identities by node.
 pub(super) type Identities = BTreeMap<NodeId, Identity>;
 
-/// Returns what machines said when they were admitted.
+/// Returns the identities that machines reported when they were admitted.
 pub(in crate::cli) fn remembered(home: &Home) -> Identities {
     let text = std::fs::read(home.path().join(FILE)).unwrap_or_default();
     serde_json::from_slice(&text).unwrap_or_default()
 }
 
-/// Replaces the file. A failure is only a warning.
+/// Saves the identities in the fabric's directory. A failure is only a warning.
 pub(super) fn remember(home: &Home, identities: &Identities) {
     let text = serde_json::to_vec_pretty(identities).map_err(Into::into);
     if let Err(error) = text.and_then(|text| replace_file(&home.path().join(FILE), &text)) {
@@ -40,11 +40,11 @@ pub(super) fn remember(home: &Home, identities: &Identities) {
     }
 }
 
-/// Asks the `waiting` machines, whose HTTP services have this port.
+/// Fetches the identities of the `waiting` machines, whose HTTP services have this port.
 pub(in crate::cli) fn ask(waiting: &[&WaitingStatus], port: u16) -> Identities {
     let mut answers = Identities::new();
     let began = Instant::now();
-    for some in waiting.chunks(AT_ONCE).take_while(|_| began.elapsed() < TIMEOUT) {
+    for batch in waiting.chunks(AT_ONCE).take_while(|_| began.elapsed() < TIMEOUT) {
         std::thread::scope(|scope| {
             let start = |machine: &&WaitingStatus| {
                 let node = machine.node;
@@ -53,7 +53,7 @@ pub(in crate::cli) fn ask(waiting: &[&WaitingStatus], port: u16) -> Identities {
                     .spawn_scoped(scope, move || Some((node, identity_of(address)?)))
                     .ok()
             };
-            let threads: Vec<_> = some.iter().filter_map(start).collect();
+            let threads: Vec<_> = batch.iter().filter_map(start).collect();
             answers.extend(threads.into_iter().filter_map(|thread| thread.join().ok()?));
         });
     }

@@ -44,9 +44,10 @@ pub(super) fn read(target: &TargetArgs, fabric: &Fabric) -> anyhow::Result<Membe
     Members::of(fabric, configuration.as_deref(), target.presence(fabric)?, remembered)
 }
 
-/// Combines the members with what the waiting machines have `said`.
-pub(super) fn listing<'a>(members: &'a Members, said: &'a Identities, waiting_only: bool) -> Listing<'a> {
-    let waiting = members.waiting.iter().map(|machine| applicant(members, machine, said.get(&machine.node)));
+/// Combines the members with the identities that the waiting machines have `reported`.
+pub(super) fn listing<'a>(members: &'a Members, reported: &'a Identities, waiting_only: bool) -> Listing<'a> {
+    let waiting =
+        members.waiting.iter().map(|machine| applicant(members, machine, reported.get(&machine.node)));
     Listing {
         members: if waiting_only { &[] } else { &members.members },
         waiting: waiting.collect(),
@@ -62,9 +63,12 @@ fn applicant<'a>(
     let own_name = plain_name(&machine.name, machine.node);
     let known = predecessor(members, &own_name, &machine.mac);
     let known_as = known.map(|member| machine_name(&member.name));
-    let noted = identity.and_then(|it| [&it.problem, &it.refusal].into_iter().find(|note| !note.is_empty()));
-    let has_own_key = identity.is_some_and(|it| !matches!(it.source, KeySource::Memory | KeySource::List));
-    let is_withdrawn = identity.is_some_and(|it| it.source == KeySource::List);
+    let noted = identity.and_then(|identity| {
+        [&identity.problem, &identity.refusal].into_iter().find(|note| !note.is_empty())
+    });
+    let has_own_key =
+        identity.is_some_and(|identity| !matches!(identity.source, KeySource::Memory | KeySource::List));
+    let is_withdrawn = identity.is_some_and(|identity| identity.source == KeySource::List);
     let revoked = members.revoked.get(&machine.node);
     let why = match known {
         _ if is_withdrawn => Some(WITHDRAWN_KEY.to_owned()),
@@ -94,22 +98,30 @@ fn applicant<'a>(
         let rename = if name == own_name { String::new() } else { format!(" --name {name}") };
         command = Some(format!("bootfabric member admit {}{rename}", machine.node));
     }
-    Applicant { machine, source: identity.map(|it| it.source), identity, known_as, why, command }
+    Applicant { machine, source: identity.map(|identity| identity.source), identity, known_as, why, command }
 }
 
 /// Finds the member with this name, else with this MAC address. A running one comes first, a revoked one last.
 fn predecessor<'a>(members: &'a Members, name: &str, mac: &str) -> Option<&'a MemberStatus> {
     let best = |is_meant: &dyn Fn(&MemberStatus) -> bool| {
-        members.members.iter().filter(|it| is_meant(it)).min_by_key(|it| (!it.live, it.node.is_none()))
+        members
+            .members
+            .iter()
+            .filter(|member| is_meant(member))
+            .min_by_key(|member| (!member.live, member.node.is_none()))
     };
-    best(&|it| machine_name(&it.name) == name)
-        .or_else(|| best(&|it| !mac.is_empty() && it.identity.as_ref().is_some_and(|it| it.mac == mac)))
+    best(&|member| machine_name(&member.name) == name).or_else(|| {
+        best(&|member| {
+            !mac.is_empty() && member.identity.as_ref().is_some_and(|identity| identity.mac == mac)
+        })
+    })
 }
 
 impl Listing<'_> {
     pub(super) fn lines(&self) -> Vec<String> {
-        let source =
-            |source: Option<KeySource>| source.map_or("key of unknown source".into(), |it| it.to_string());
+        let source = |source: Option<KeySource>| {
+            source.map_or("key of unknown source".into(), |source| source.to_string())
+        };
         let mut lines = Vec::new();
         if !self.waiting_only {
             lines.push(format!("members ({})", self.members.len()));
@@ -162,7 +174,7 @@ mod tests {
         let new = NodeId(Hash::of(b"new"));
         let mac = "52:54:00:00:00:01";
         let before = Identity { source: KeySource::Tpm, mac: mac.into(), ..Identity::default() };
-        let said = Identities::from([(new, Identity { secure_boot: true, ..before.clone() })]);
+        let reported = Identities::from([(new, Identity { secure_boot: true, ..before.clone() })]);
         let member = MemberStatus {
             name: "n1".into(),
             node: Some(old),
@@ -179,7 +191,7 @@ mod tests {
             };
             let members =
                 Members { members: vec![member.clone()], waiting: vec![machine], ..Members::default() };
-            let lines = listing(&members, &said, true).lines();
+            let lines = listing(&members, &reported, true).lines();
             assert!(lines[1].ends_with("key from the TPM"), "{lines:?}");
             lines[2..].iter().map(|line| line.trim().to_owned()).collect::<Vec<_>>()
         };

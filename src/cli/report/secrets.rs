@@ -13,7 +13,7 @@ use operator::secrecy::opened;
 pub(super) fn redactor(target: &TargetArgs, subject: Option<&str>) -> Redactor {
     let mut redactor = Redactor::default();
     let Ok(fabric) = target.open() else { return redactor };
-    for release in versions::list(&fabric).unwrap_or_default().iter().flat_map(|it| &it.release) {
+    for release in versions::list(&fabric).unwrap_or_default().iter().flat_map(|version| &version.release) {
         redactor.add_kernel_cmdline(&release.cmdline);
     }
     let key = target.home().and_then(|home| home.operator()).ok();

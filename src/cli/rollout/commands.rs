@@ -1,20 +1,20 @@
-//! The options about each machine's turn, and the check of their shell commands.
+//! The timeouts and shell commands for each machine of a rollout, as options, and the check of those commands.
 
 use std::process::{Command, Stdio};
 
 use anyhow::bail;
 use operator::request::{Commands, Turn};
 
-use super::patience;
+use super::parse_timeout;
 
 // The options of `rollout start`, `reboot` and `config set` about each machine's turn.
 #[derive(Debug, clap::Args)]
 pub(crate) struct TurnArgs {
     /// Timeout for becoming healthy
-    #[arg(long, value_name = "TIME", default_value = "10m", value_parser = patience)]
+    #[arg(long, value_name = "TIME", default_value = "10m", value_parser = parse_timeout)]
     patience: u32,
     /// Timeout for draining a machine [default: as configured, or --patience]
-    #[arg(long, value_name = "TIME", value_parser = patience)]
+    #[arg(long, value_name = "TIME", value_parser = parse_timeout)]
     drain_timeout: Option<u32>,
     /// Health check command [default: as configured]
     #[arg(long, value_name = "COMMAND", default_value = "", hide_default_value = true)]

@@ -96,7 +96,8 @@ impl<'a> Resets<'a> {
         note_pins(&fleet);
         ensure!(state? == State::On, "it is off: switch it on with `bootfabric power on`");
         // The operator has signed the MAC address, but a machine can report any name.
-        let is_listed = || fleet.with(name, |bmc| bmc.hardware()).is_ok_and(|it| it.nics.contains_key(&mac));
+        let is_listed =
+            || fleet.with(name, |bmc| bmc.hardware()).is_ok_and(|hardware| hardware.nics.contains_key(&mac));
         if configured.is_none() && !is_listed() {
             bail!(
                 "neither the configuration nor its BMC confirms that it has {mac}: use `bootfabric power cycle`"

@@ -1,4 +1,4 @@
-//! Prints what the commands that sign a rollout do. `operator::plan::rollouts` decides.
+//! The output of the commands that sign a rollout. The rules are in `operator::plan::rollouts`.
 
 use std::collections::BTreeMap;
 

@@ -1,4 +1,4 @@
-//! Answers the questions that a plan puts to this computer.
+//! Implements [`Lookups`]: the I/O that planning needs from the local store, node and files.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;
@@ -32,14 +32,14 @@ use operator::view::{Lookups, Reviewed, RootPair};
 use crate::cli::session::Session;
 use crate::cli::{config as files, member, owners};
 
-/// This computer, with one fabric.
-pub(super) struct Computer<'a> {
+/// Answers a plan's [`Lookups`] for one fabric from this computer.
+pub(super) struct LocalLookups<'a> {
     session: &'a Session,
     fabric: &'a Fabric,
     defects: DefectFinder,
 }
 
-impl<'a> Computer<'a> {
+impl<'a> LocalLookups<'a> {
     pub(super) fn new(session: &'a Session, fabric: &'a Fabric) -> Self {
         Self { session, fabric, defects: DefectFinder::new(fabric.store.clone(), fabric.trust_root) }
     }
@@ -60,7 +60,7 @@ impl RootPair for PackedRoots {
     }
 }
 
-impl Lookups for Computer<'_> {
+impl Lookups for LocalLookups<'_> {
     fn defect(&self, release: ObjectId, settings: &BootSettings<'_>) -> Option<String> {
         self.defects.find(release, settings)
     }

@@ -4,7 +4,7 @@ use model::units::counted;
 use node::control::status::Status;
 use node::peers::publish::Reach;
 
-/// What became of a change.
+/// How far a signed change has spread.
 #[derive(Debug, Clone)]
 pub(super) struct Delivery {
     pub(super) reach: Reach,
@@ -43,7 +43,8 @@ impl Delivery {
             None if reach.online == 0 => Obstacle::Alone,
             None => Obstacle::Silence,
         });
-        let has_seen = status.machines.iter().any(|it| it.stage == "running" && it.mac != status.mac);
+        let has_seen =
+            status.machines.iter().any(|machine| machine.stage == "running" && machine.mac != status.mac);
         Self { reach, obstacle, knows_machines: may_have_machines || has_seen }
     }
 

@@ -20,7 +20,7 @@ use serde::Deserialize;
 use serde_json::Value;
 
 use crate::cli::session::Session;
-use crate::cli::session::lookups::Computer;
+use crate::cli::session::lookups::LocalLookups;
 use crate::cli::target::may_have_machines;
 use crate::cli::wait;
 
@@ -31,14 +31,14 @@ const FIRST_REPORT: Duration = Duration::from_secs(2);
 #[derive(Deserialize)]
 struct Nodes {
     #[serde(flatten)]
-    own: Described,
-    peers: Vec<Described>,
+    own: PeerDescription,
+    peers: Vec<PeerDescription>,
     #[serde(default)]
     has_restarted: bool,
 }
 
 #[derive(Deserialize)]
-struct Described {
+struct PeerDescription {
     name: String,
     #[serde(default)]
     serves_boot: bool,
@@ -48,8 +48,8 @@ struct Described {
     addresses: Addresses,
 }
 
-impl From<Described> for Node {
-    fn from(Described { name, serves_boot, version, addresses }: Described) -> Self {
+impl From<PeerDescription> for Node {
+    fn from(PeerDescription { name, serves_boot, version, addresses }: PeerDescription) -> Self {
         Self {
             name,
             edition: version.edition,
@@ -78,7 +78,7 @@ impl Session {
             Err(_) if demand == NodeRequirement::Warnings => unobserved(fabric, ClusterView::NoNode),
             Err(error) => return Err(error),
         };
-        Ok(View::new(fabric, choices, observed, Box::new(Computer::new(self, fabric)), Moment::now()))
+        Ok(View::new(fabric, choices, observed, Box::new(LocalLookups::new(self, fabric)), Moment::now()))
     }
 
     fn observe(&self, fabric: &Fabric, awaited: &BTreeSet<&str>) -> anyhow::Result<Observed> {

@@ -171,8 +171,8 @@ pub(super) fn lines(
             table.note(share_line(share));
         }
     }));
-    lines.extend(section("leases", &status.leases, |table, it| {
-        table.row(&[&main.of(it.address), &it.client, &it.state]);
+    lines.extend(section("leases", &status.leases, |table, lease| {
+        table.row(&[&main.of(lease.address), &lease.client, &lease.state]);
     }));
     if let Some(dhcp) = status.dhcp.as_ref().filter(|dhcp| !dhcp.conflicts.is_empty()) {
         lines.extend(section("addresses with two holders", &dhcp.conflicts, |table, conflict| {

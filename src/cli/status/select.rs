@@ -75,11 +75,11 @@ impl Selection {
         fn any<T>(wanted: &[T], is: impl Fn(&T) -> bool) -> bool {
             wanted.is_empty() || wanted.iter().any(is)
         }
-        let is_selected = |it: &&Machine| {
-            any(&self.names, |names| is_named(names, it) || is_in_named_group(names, it))
-                && any(&self.group, |group| group == ALL || it.groups.contains(group))
-                && any(&self.rack, |rack| *rack == it.rack)
-                && any(&self.only, |states| is_in_state(states, it))
+        let is_selected = |machine: &&Machine| {
+            any(&self.names, |names| is_named(names, machine) || is_in_named_group(names, machine))
+                && any(&self.group, |group| group == ALL || machine.groups.contains(group))
+                && any(&self.rack, |rack| *rack == machine.rack)
+                && any(&self.only, |states| is_in_state(states, machine))
         };
         fleet.machines.iter().filter(is_selected).collect()
     }
@@ -88,9 +88,11 @@ impl Selection {
     ///
     /// Fails for a group or a rack without machines, and if no name is known. Warns if only some are.
     pub(super) fn resolve(&self, node: &NodeArgs, fleet: &Changes) -> anyhow::Result<Self> {
-        let groups = fleet.machines.iter().flat_map(|it| &it.groups).map(String::as_str).chain([ALL]);
+        let groups =
+            fleet.machines.iter().flat_map(|machine| &machine.groups).map(String::as_str).chain([ALL]);
         let groups: BTreeSet<&str> = groups.collect();
-        let racks = fleet.machines.iter().map(|it| it.rack.as_str()).filter(|rack| !rack.is_empty());
+        let racks =
+            fleet.machines.iter().map(|machine| machine.rack.as_str()).filter(|rack| !rack.is_empty());
         for (kind, wanted, known) in
             [("group", &self.group, groups.clone()), ("rack", &self.rack, racks.collect())]
         {
@@ -106,7 +108,7 @@ impl Selection {
             fleet.machines.iter().flat_map(|machine| [machine.name.as_str(), &machine.id]).collect();
         let is_known = |word: &str| known.contains(word) || groups.contains(word.trim_start_matches('@'));
         let typed: Vec<&str> =
-            self.names.iter().flatten().map(String::as_str).filter(|it| !is_known(it)).collect();
+            self.names.iter().flatten().map(String::as_str).filter(|name| !is_known(name)).collect();
         if typed.is_empty() {
             return Ok(self.clone());
         }
@@ -134,7 +136,10 @@ impl Selection {
         let mut lines = match &fleet.overview {
             Some(all) if self.is_all() => terminal::of_fabric(all, &machines, fleet.now),
             _ if machines.is_empty() => return vec!["No machine matches.".to_owned()],
-            _ if machines.iter().all(|it| it.state == State::Operator && !it.needs_person()) => {
+            _ if machines
+                .iter()
+                .all(|machine| machine.state == State::Operator && !machine.needs_person()) =>
+            {
                 return terminal::table(&machines, fleet.now);
             }
             _ => {
@@ -143,7 +148,8 @@ impl Selection {
                 [summary, fleet::cold_start::lines_of(&machines)].concat()
             }
         };
-        let has_named = machines.iter().any(|it| self.names.iter().any(|names| is_named(names, it)));
+        let has_named =
+            machines.iter().any(|machine| self.names.iter().any(|names| is_named(names, machine)));
         if has_named || (1..=FEW).contains(&machines.len()) {
             lines.push(String::new());
             lines.extend(terminal::table(&machines, fleet.now));

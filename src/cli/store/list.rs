@@ -16,7 +16,7 @@ use crate::cli::output::print_table;
 #[derive(Debug, Serialize)]
 struct Listing {
     path: PathBuf,
-    /// Its size limit in bytes.
+    /// The store's size limit in bytes.
     limit: Option<u64>,
     /// Bytes that count against the limit.
     used: u64,

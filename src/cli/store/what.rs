@@ -1,4 +1,4 @@
-//! Finding content of a store by the name of an image or a head, or by a hash.
+//! Finds content in a store by the name of an image or a head, or by a hash.
 
 use anyhow::{Context, bail};
 use fabric::store::{Item, Store};

@@ -1,4 +1,4 @@
-//! What `status` says about the nodes and the versions that have an earlier program than this one.
+//! The part of `status` that lists nodes and image versions with an older bootfabric than this one.
 
 use std::collections::BTreeSet;
 

@@ -21,9 +21,9 @@ use crate::cli::session::Session;
 /// The versions that lack the program.
 #[derive(Debug, Default)]
 pub(super) struct Builds {
-    /// Their new builds.
+    /// The new builds of the versions that lack the program.
     pub(super) new: Vec<NewBuild>,
-    /// Those that cannot get one, by reason.
+    /// The versions that cannot get a new build, by reason.
     pub(super) left_out: BTreeMap<String, Vec<String>>,
 }
 
@@ -35,7 +35,8 @@ impl Builds {
         named: &[PathBuf],
         store: &BuildStore,
     ) -> anyhow::Result<Self> {
-        let maker = Maker { fabric, keys: Keys::of(&session.target.home()?), store, bars: Bars::default() };
+        let maker =
+            Rebuilder { fabric, keys: Keys::of(&session.target.home()?), store, bars: Bars::default() };
         let mut all = versions::list(fabric)?;
         all.retain(|version| !model::foreign::is_image(&fabric.heads, &version.name));
         let mut builds = Self::default();
@@ -66,14 +67,14 @@ fn read_program(arch: Arch, named: &[PathBuf]) -> anyhow::Result<Result<Program,
     }
 }
 
-struct Maker<'a> {
+struct Rebuilder<'a> {
     fabric: &'a Fabric,
     keys: Keys,
     store: &'a BuildStore,
     bars: Bars,
 }
 
-impl Maker<'_> {
+impl Rebuilder<'_> {
     /// Returns the build of `version` with `program`, or why there can be none; `None` if the version has that program.
     fn build(
         &self,

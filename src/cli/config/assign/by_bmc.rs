@@ -13,7 +13,7 @@ use config::configuration::names::fold;
 use node::control::status::Status;
 use node::control::{Request, ask_node};
 
-use super::Waiting;
+use super::NameQueue;
 use crate::cli::bmc_target::{Bmcs, PaceArgs, excuses, lines, note_pins, verdict};
 use crate::cli::output::print_line;
 use crate::cli::target::TargetArgs;
@@ -121,10 +121,10 @@ fn power_on_each(
         "nodes ignore unknown hosts: remove strangers = \"no\" meanwhile"
     );
     let seen: BTreeSet<String> = configuration.by_hardware().map(|(key, _)| key.to_string()).collect();
-    let mut watch = Watch {
+    let mut watch = UnknownHostWatch {
         target,
         identified: configuration.identified(),
-        waiting: Waiting { names: Vec::new(), seen },
+        waiting: NameQueue { names: Vec::new(), seen },
     };
     let began = Instant::now();
     let boot = if args.bios { Boot::NetworkBios } else { Boot::Network };
@@ -167,13 +167,13 @@ fn power_on_each(
 }
 
 /// Watches for the firmware of unknown hosts.
-struct Watch<'a> {
+struct UnknownHostWatch<'a> {
     target: &'a TargetArgs,
     identified: BTreeSet<&'a str>,
-    waiting: Waiting,
+    waiting: NameQueue,
 }
 
-impl Watch<'_> {
+impl UnknownHostWatch<'_> {
     /// Returns the MAC addresses that have appeared since `time`, each only once.
     fn new_since(&mut self, time: Instant) -> anyhow::Result<Vec<String>> {
         let status = ask_node::<Status>(&self.target.node.state, &Request::STATUS, None);
