@@ -71,7 +71,7 @@ impl Crowd {
 pub(crate) struct Figures {
     /// Time of the last ordinary node, divided by the time that one link needs for one copy.
     pub(crate) last: f64,
-    /// The same for the nodes that are late or slow, from their own start.
+    /// Like `last`, for the nodes that are late or slow, measured from their own start.
     pub(crate) stragglers: Option<f64>,
     /// The percentage of the frames that lossy links have dropped.
     pub(crate) lost: Option<f64>,

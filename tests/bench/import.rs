@@ -56,7 +56,7 @@ struct Run {
 }
 
 /// A program, and a directory to work in.
-struct Workshop {
+struct ImportBench {
     program: PathBuf,
     kernel: PathBuf,
     effort: Effort,
@@ -67,7 +67,7 @@ fn main() -> anyhow::Result<()> {
     let count = std::env::var("RUNS").map_or(Ok(1_usize), |text| text.parse())?;
     let mut runs = Vec::new();
     for _ in 0..count {
-        runs.push(Workshop::new()?.run()?);
+        runs.push(ImportBench::new()?.run()?);
     }
     print(&runs)
 }
@@ -103,7 +103,7 @@ fn print(runs: &[Run]) -> anyhow::Result<()> {
     Ok(())
 }
 
-impl Workshop {
+impl ImportBench {
     fn new() -> anyhow::Result<Self> {
         let program = std::env::var_os("BOOTFABRIC_PROGRAM");
         let program = fs::canonicalize(program.unwrap_or_else(|| env!("CARGO_BIN_EXE_bootfabric").into()))?;

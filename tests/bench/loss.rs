@@ -35,7 +35,7 @@ pub(crate) fn counted(hosts: &[Host]) -> f64 {
         let listed: Value = serde_json::from_str(&listed).unwrap();
         let packets = |name: &str| {
             let found =
-                listed["nftables"].as_array().unwrap().iter().find(|it| it["counter"]["name"] == name);
+                listed["nftables"].as_array().unwrap().iter().find(|entry| entry["counter"]["name"] == name);
             found.unwrap()["counter"]["packets"].as_u64().unwrap()
         };
         assert_eq!(packets("joined"), 0, "{} got several frames as one packet", host.name());

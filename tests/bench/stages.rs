@@ -29,7 +29,7 @@ struct Run {
     size: u64,
     /// Time until the last agent had all boot blobs, divided by the time that one link needs for `size`.
     boot_blobs: f64,
-    /// The same for the root.
+    /// Like `boot_blobs`, until the last agent had the root.
     last: f64,
 }
 

@@ -72,7 +72,7 @@ struct Operator {
 struct Machine {
     host: Host,
     agent: Process,
-    /// Its store, in memory.
+    /// The agent's store, in memory.
     store: PathBuf,
 }
 
@@ -178,7 +178,8 @@ impl Operator {
         let home = Home::at(Some(&self.home()))?;
         let store = Store::open_reader(&self.store(), StoreOptions::default())?;
         let all = versions::list(&Fabric::of(store, home.trust_root()?)?)?;
-        let found = all.into_iter().find(|it| it.version == version).context("no such version")?;
+        let found =
+            all.into_iter().find(|candidate| candidate.version == version).context("no such version")?;
         Ok((found.id, found.release.context("no release")?))
     }
 
@@ -186,7 +187,9 @@ impl Operator {
     fn running(&self) -> anyhow::Result<usize> {
         let status: Value = serde_json::from_str(&self.run(&["status", "--json"])?)?;
         let machines = status["machines"].as_array().context("no machines")?;
-        let runs = |it: &&Value| it["version"] == "1" && it["stage"] == "running" && it["online"] == true;
+        let runs = |machine: &&Value| {
+            machine["version"] == "1" && machine["stage"] == "running" && machine["online"] == true
+        };
         Ok(machines.iter().filter(runs).count())
     }
 

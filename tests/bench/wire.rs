@@ -48,7 +48,7 @@ async fn cost(path: &Path, size: u64, tls: bool) -> f64 {
     let wrapper = tls.then(|| Arc::new(OverTls(TlsServer::new(&key).unwrap())) as Arc<dyn Wrapper>);
     let stop = CancellationToken::new();
     let listener = tcp("127.0.0.1:0".parse().unwrap()).unwrap();
-    let files = Arc::new(One(DiskBody::new(Arc::new(File::open(path).unwrap())).unwrap()));
+    let files = Arc::new(SingleFile(DiskBody::new(Arc::new(File::open(path).unwrap())).unwrap()));
     let config = HttpConfig { wrapper, ..HttpConfig::default() };
     let server = HttpServer::serve(listener, files, config, stop.clone()).unwrap();
     let source = source(server.local_addr(), tls.then_some(&key));
@@ -91,10 +91,10 @@ fn source(address: SocketAddr, key: Option<&NodeKey>) -> Arc<HttpSource> {
 }
 
 /// Serves the same file for every name.
-struct One(DiskBody);
+struct SingleFile(DiskBody);
 
 #[async_trait]
-impl BootFiles for One {
+impl BootFiles for SingleFile {
     async fn open(&self, _: &FileRequest) -> Result<ServedFile, FileError> {
         Ok(ServedFile { content_type: None, etag: None, body: Arc::new(self.0.clone()) })
     }

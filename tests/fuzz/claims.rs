@@ -39,7 +39,7 @@ pub(crate) fn claim(bytes: &[u8]) -> Option<()> {
     Some(())
 }
 
-/// Opens the answer of a stranger. It must yield no key, and only printable text.
+/// Opens the answer of an unknown peer. It must yield no key, and only printable text.
 pub(crate) fn answer(bytes: &[u8]) -> Option<()> {
     let answer = serde_json::from_slice(bytes).ok()?;
     match Claimant::new(FABRIC.0, Mac([2; 6]), None).unwrap().open(answer) {

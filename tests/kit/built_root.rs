@@ -21,7 +21,7 @@ use crate::operator::{ETC, ORIGIN, Operator, PARTS, get};
 use crate::parts::run;
 use crate::{TIMEOUT, eventually};
 
-/// It contains the addresses that the guides use.
+/// The subnet that contains the addresses that the guides use.
 pub const SUBNET: &str = "10.77.0.0/21";
 const APPLETS: &str = "cat cut date grep head ls mv rm sed sh sort tail timeout touch tr uniq wc";
 /// Says that every unit runs, unless there is a file `UNIT.off`. A reboot leaves a file, for which a test can wait.
@@ -122,8 +122,10 @@ echo "$file"; ldd "$file""#;
 
     /// Waits until `config status` shows a machine in this state, with a problem that contains `words`.
     pub fn config_status(&self, state: &str, words: &str) -> anyhow::Result<()> {
-        let is_it =
-            |it: &Value| it["state"] == state && it["problem"].as_str().is_some_and(|it| it.contains(words));
+        let is_it = |machine: &Value| {
+            machine["state"] == state
+                && machine["problem"].as_str().is_some_and(|problem| problem.contains(words))
+        };
         let mut last = Value::Null;
         // A machine repeats a step at least once a minute.
         let found = eventually(state, 2 * TIMEOUT, || {

@@ -74,9 +74,9 @@ pub struct HostNode {
     pub host: Host,
     /// The node's process.
     pub process: Process,
-    /// Its operator's directory.
+    /// The operator's directory.
     pub home: PathBuf,
-    /// Its id and address.
+    /// The node's id and address.
     pub node: Started,
     program: PathBuf,
     state: PathBuf,
@@ -88,9 +88,9 @@ pub struct StartingNode {
     pub host: Host,
     /// The node's process.
     pub process: Process,
-    /// Its operator's directory.
+    /// The operator's directory.
     pub home: PathBuf,
-    /// Its state directory.
+    /// The node's state directory.
     pub state: PathBuf,
     program: PathBuf,
 }
@@ -106,9 +106,9 @@ pub struct MachineNode {
 /// Id and address of a node that serves.
 #[derive(Debug, Clone)]
 pub struct Started {
-    /// Its id in the swarm.
+    /// The node's id in the swarm.
     pub node: String,
-    /// Its address.
+    /// The node's address.
     pub address: Ipv4Addr,
 }
 

@@ -86,7 +86,7 @@ impl Link {
         self.make_home_with(name, &["--pool", pool])
     }
 
-    /// The same with these arguments of `bootfabric init`.
+    /// Makes the operator's directory as [`Self::make_home`] does, with these arguments of `bootfabric init`.
     pub fn make_home_with(&self, name: &str, more: &[&str]) -> anyhow::Result<PathBuf> {
         let home = self.lab.directory().join(format!("{name}.home"));
         let mut init = Command::new(this_program());
@@ -242,7 +242,7 @@ pub fn put_image(home: &Path) -> anyhow::Result<()> {
     put_version(home, "1")
 }
 
-/// The same with another version.
+/// Signs a release of a few bytes with this `version`, and stores it.
 pub fn put_version(home: &Path, version: &str) -> anyhow::Result<()> {
     put_root(home, version, format!("root {version}").as_bytes())
 }

@@ -100,7 +100,7 @@ impl User {
         self.run_with_ids(&self.command(arguments))
     }
 
-    /// The same for any command of this user.
+    /// Runs any `command` of this user with a range of user ids (subuid(5)).
     pub fn run_with_ids(&self, command: &Command) -> Output {
         let ids = self.path("ids");
         fs::write(&ids, "nobody:200000:65536\n").unwrap();

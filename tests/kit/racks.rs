@@ -67,9 +67,9 @@ impl Racks {
         Self::with_network(lab, addresses, Network::Ipv4)
     }
 
-    /// The same with any kind of network.
+    /// Makes one rack for each address of the router, with the IP families of `network`.
     pub fn with_network(lab: &Lab, addresses: &[&str], network: Network) -> anyhow::Result<Self> {
-        let subnets: Vec<Ipv4Net> = addresses.iter().map(|it| it.parse().unwrap()).collect();
+        let subnets: Vec<Ipv4Net> = addresses.iter().map(|address| address.parse().unwrap()).collect();
         let switches = (0..addresses.len())
             .map(|rack| lab.switch(&format!("rack{rack}")))
             .collect::<Result<Vec<_>, _>>()?;
@@ -277,7 +277,7 @@ impl Machine {
     pub fn wait(&self, what: &str, wanted: impl Fn(&Value) -> bool) -> anyhow::Result<Value> {
         let status = || ask_node::<Value>(&self.config.state, &Request::STATUS, Some(TIMEOUT));
         eventually(what, 2 * TIMEOUT, || status().ok().filter(&wanted)).with_context(|| {
-            format!("{:?}; {}", status().map(|it| it["peers"].to_string()), self.process.describe())
+            format!("{:?}; {}", status().map(|status| status["peers"].to_string()), self.process.describe())
         })
     }
 }

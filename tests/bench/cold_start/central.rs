@@ -5,11 +5,11 @@ use std::os::unix::fs::symlink;
 use fabric::trust::Release;
 use lab::light::http;
 
-use crate::field::{Field, Run, SERVER, Setup};
+use crate::field::{Run, SERVER, Setup, Testbed};
 use crate::{boot_server, racks};
 
 pub(crate) fn run(setup: &Setup) -> Run {
-    let field = Field::new(setup);
+    let field = Testbed::new(setup);
     start_server(&field, setup);
     field.power_on("central", |machine, booted| {
         let url = booted.argument("fetch").unwrap();
@@ -20,7 +20,7 @@ pub(crate) fn run(setup: &Setup) -> Run {
     })
 }
 
-fn start_server(field: &Field<'_>, setup: &Setup) {
+fn start_server(field: &Testbed<'_>, setup: &Setup) {
     let files = field.scratch().join("www");
     std::fs::create_dir(&files).unwrap();
     let Release { kernel, first_stage, root, .. } = &setup.release;

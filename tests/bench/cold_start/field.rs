@@ -61,7 +61,7 @@ pub(crate) struct Run {
     pub(crate) ready: Vec<f64>,
     /// Bytes that left the server, divided by those that one machine needs.
     pub(crate) copies: f64,
-    /// The same for the bytes that entered a rack, on average.
+    /// Bytes that entered a rack, on average, divided by those that one machine needs.
     pub(crate) imports: f64,
 }
 
@@ -72,7 +72,7 @@ impl Run {
 }
 
 /// A switch with a server, and machines that have no address.
-pub(crate) struct Field<'a> {
+pub(crate) struct Testbed<'a> {
     setup: &'a Setup,
     lab: Lab,
     switch: Switch,
@@ -103,7 +103,7 @@ impl Machine<'_> {
     }
 }
 
-impl<'a> Field<'a> {
+impl<'a> Testbed<'a> {
     pub(crate) fn new(setup: &'a Setup) -> Self {
         let lab = Lab::new("cold").expect("the lab needs root");
         let switch = lab.switch("sw0").unwrap();

@@ -16,7 +16,7 @@ use model::node_options::NodeConfig;
 use netlab::Host;
 use operator::home::Home;
 
-use crate::field::{Field, Machine, Run, SERVER, Setup, TIMEOUT};
+use crate::field::{Machine, Run, SERVER, Setup, TIMEOUT, Testbed};
 use crate::{boot_set, racks};
 
 /// Gives an agent its own name, `/etc` and `/run`: after `enter` it configures the system that it sees.
@@ -32,7 +32,7 @@ const APART: [&str; 6] = [
 const EARLIER: &str = "10.77.0.9/22";
 
 pub(crate) fn run(setup: &Setup) -> Run {
-    let field = Field::new(setup);
+    let field = Testbed::new(setup);
     // An origin remembers leases and peers, so each run has its own.
     let home = field.scratch().join("home");
     Home::at(Some(&setup.home)).unwrap().copy_to(&home).unwrap();
@@ -92,7 +92,7 @@ pub(crate) fn run(setup: &Setup) -> Run {
 }
 
 /// Returns the part of an agent's configuration that does not come from the kernel command line.
-fn usual(setup: &Setup, field: &Field<'_>, host: &Host) -> NodeConfig {
+fn usual(setup: &Setup, field: &Testbed<'_>, host: &Host) -> NodeConfig {
     let state = field.scratch().join(format!("{}.state", host.name()));
     std::fs::create_dir(&state).unwrap();
     let trust_root = Home::at(Some(&setup.home)).unwrap().trust_root().unwrap();
@@ -107,7 +107,7 @@ fn usual(setup: &Setup, field: &Field<'_>, host: &Host) -> NodeConfig {
     }
 }
 
-fn start_agent(setup: &Setup, field: &Field<'_>, host: &Host, config: &NodeConfig) -> Child {
+fn start_agent(setup: &Setup, field: &Testbed<'_>, host: &Host, config: &NodeConfig) -> Child {
     carry_voucher(&setup.home, &config.state, &config.mac).unwrap();
     let path = config.state.join("stage.json");
     config.write(&path).unwrap();

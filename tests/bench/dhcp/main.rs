@@ -39,7 +39,7 @@ mod storm;
 mod table;
 
 use load::{Tally, perfdhcp};
-use servers::{Field, Server};
+use servers::{Server, Testbed};
 use storm::storm;
 
 /// The servers, in the order of the columns.
@@ -61,7 +61,7 @@ fn main() {
         reflect::serve(address.parse().unwrap());
     }
     let wanted = |name: &str| words.is_empty() || words.iter().any(|word| name.contains(word.as_str()));
-    let field = Field::new();
+    let field = Testbed::new();
     table::header(&["", "bootfabric", "Kea, leases in memory", "dnsmasq, with a lease file"]);
     if wanted("rate") {
         let all = SERVERS.map(|kind| best("rate", &field, &field.start(kind)));
@@ -131,7 +131,7 @@ impl Best {
 }
 
 /// Climbs the ladder with `server`.
-fn best(scenario: &str, field: &Field, server: &servers::Running) -> Best {
+fn best(scenario: &str, field: &Testbed, server: &servers::Running) -> Best {
     let mut best = Best::default();
     for asked in LADDER {
         let before = server.cpu();
@@ -153,7 +153,7 @@ fn best(scenario: &str, field: &Field, server: &servers::Running) -> Best {
 }
 
 fn five() {
-    let field = Field::new();
+    let field = Testbed::new();
     let nodes = field.start_nodes(5);
     let capture = field.capture();
     let busy = measure::BusyTime::start();
@@ -169,7 +169,7 @@ const STORM_RATE: u32 = 500;
 const STORM_CLIENTS: usize = 3000;
 
 fn killed() {
-    let field = Field::new();
+    let field = Testbed::new();
     let nodes = field.start_nodes(5);
     let result = storm(&field.client, STORM_CLIENTS, STORM_RATE, STORM_CLIENTS / 3, |server| {
         nodes[usize::from(server.octets()[3]) - 1].kill();

@@ -19,7 +19,7 @@ const SUBNET: &str = "10.64.0.0/16";
 const POOL: &str = "10.64.16.0-10.64.79.255";
 
 /// A switch with a host for load and another for a server.
-pub(crate) struct Field {
+pub(crate) struct Testbed {
     lab: Lab,
     switch: Switch,
     pub(crate) client: Host,
@@ -44,9 +44,9 @@ pub(crate) struct Running {
 }
 
 /// A process that leaves the server a tenth of its processor.
-pub(crate) struct Hog(Child);
+pub(crate) struct CpuHog(Child);
 
-impl Drop for Hog {
+impl Drop for CpuHog {
     fn drop(&mut self) {
         let _ = self.0.kill();
         let _ = self.0.wait();
@@ -64,7 +64,7 @@ fn program() -> PathBuf {
         .map_or_else(|| env!("CARGO_BIN_EXE_bootfabric").into(), PathBuf::from)
 }
 
-impl Field {
+impl Testbed {
     pub(crate) fn new() -> Self {
         let lab = Lab::new("dhcp-bench").expect("a lab: root is needed");
         let switch = lab.switch("sw0").unwrap();
@@ -196,13 +196,13 @@ impl Running {
     }
 
     /// Runs the server on the first processor, together with a busy loop of nine times its weight.
-    pub(crate) fn crowd(&self) -> Hog {
+    pub(crate) fn crowd(&self) -> CpuHog {
         let pid = self.process.pid().to_string();
         let pinned = Command::new("taskset").args(["-a", "-c", "-p", "0", &pid]).output().unwrap();
         assert!(pinned.status.success());
         let mut hog = Command::new("taskset");
         hog.args(["-c", "0", "nice", "-n", "-10", "sh", "-c", "while :; do :; done"]);
-        Hog(hog.stdin(Stdio::null()).spawn().unwrap())
+        CpuHog(hog.stdin(Stdio::null()).spawn().unwrap())
     }
 }
 

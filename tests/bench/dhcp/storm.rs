@@ -41,7 +41,7 @@ pub(crate) struct Storm {
 }
 
 /// Clients that share one socket.
-struct Crowd {
+struct ClientGroup {
     socket: UdpSocket,
     clients: Vec<Client>,
     timers: VecDeque<(Instant, usize, u32)>,
@@ -50,7 +50,7 @@ struct Crowd {
 /// Powers `count` clients on, `rate` per second.
 /// Calls `fault` with the server that made the offer to client `at`, before that client answers.
 pub(crate) fn storm(host: &Host, count: usize, rate: u32, at: usize, fault: impl FnOnce(Ipv4Addr)) -> Storm {
-    let mut crowd = Crowd::new(host);
+    let mut crowd = ClientGroup::new(host);
     let mut fault = Some(fault);
     let began = Instant::now();
     let due = |n: usize| began + Duration::from_secs(1) / rate * u32::try_from(n).unwrap();
@@ -84,7 +84,7 @@ pub(crate) fn storm(host: &Host, count: usize, rate: u32, at: usize, fault: impl
     crowd.result()
 }
 
-impl Crowd {
+impl ClientGroup {
     fn new(host: &Host) -> Self {
         let socket = host.run_in(|| UdpSocket::bind("0.0.0.0:68")).unwrap().unwrap();
         let device = std::ffi::OsString::from(host.interface());

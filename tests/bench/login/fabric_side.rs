@@ -14,7 +14,7 @@ use operator::publish::Fabric;
 
 use crate::Scenario;
 use crate::assets::{Assets, RootKind};
-use crate::room::{DEADLINE, Room, kernel_cmdline};
+use crate::room::{DEADLINE, Testbed, kernel_cmdline};
 
 /// The times of one boot, in seconds since power-on.
 pub(crate) struct Boot {
@@ -34,14 +34,14 @@ impl Boot {
 
 /// A node with the image.
 pub(crate) struct FabricSide {
-    room: Room,
+    room: Testbed,
     pub(crate) root_bytes: u64,
 }
 
 impl FabricSide {
     /// Builds an image from `tree`, and serves it.
     pub(crate) fn start(assets: &Assets, tree: &Path, scenario: &Scenario) -> anyhow::Result<Self> {
-        let room = Room::new(scenario.name, scenario.mbit)?;
+        let room = Testbed::new(scenario.name, scenario.mbit)?;
         let home = room.lab.directory().join("home");
         let init = Command::new(assets.program()).args(["init", "--fabric"]).arg(&home).output()?;
         ensure!(init.status.success(), "{init:?}");

@@ -7,20 +7,20 @@ use std::process::Command;
 use anyhow::{Context, ensure};
 use image::squashfs_options;
 
-use crate::room::{MAC, Room, kernel_cmdline};
+use crate::room::{MAC, Testbed, kernel_cmdline};
 use crate::{Scenario, boot_server};
 
 const ADDRESS: Ipv4Addr = Ipv4Addr::new(10, 77, 0, 20);
 
 /// A boot server with the files.
 pub(crate) struct LiveBoot {
-    room: Room,
+    room: Testbed,
 }
 
 impl LiveBoot {
     /// Packs `tree` as `image build` does, and serves it. It keeps its SSH host keys.
     pub(crate) fn start(tree: &Path, scenario: &Scenario) -> anyhow::Result<Self> {
-        let room = Room::new(&format!("{}-live", scenario.name), scenario.mbit)?;
+        let room = Testbed::new(&format!("{}-live", scenario.name), scenario.mbit)?;
         let files = room.lab.directory().join("www");
         std::fs::create_dir(&files)?;
         unpack_kernel_and_initramfs(&files)?;

@@ -20,7 +20,7 @@ const CPUS: u8 = 2;
 const CONNECT: Duration = Duration::from_millis(100);
 
 /// A lab for one side.
-pub(crate) struct Room {
+pub(crate) struct Testbed {
     pub(crate) lab: Lab,
     pub(crate) server: Host,
     switch: Switch,
@@ -33,7 +33,7 @@ pub(crate) fn kernel_cmdline() -> String {
     Assets::kernel_cmdline("quiet bootfabric.hash=no")
 }
 
-impl Room {
+impl Testbed {
     pub(crate) fn new(name: &str, mbit: u64) -> anyhow::Result<Self> {
         let keep = std::env::var_os("NETLAB_KEEP").map(PathBuf::from);
         let lab = Lab::keeping(name, keep.as_deref())?;

@@ -126,8 +126,8 @@ fn both_architectures_share_the_versions_of_an_image() -> anyhow::Result<()> {
     let released = || {
         let all = operator.json("image ls").unwrap();
         each(&all)
-            .filter(|it| it["released"] == true)
-            .map(|it| json!([it["version"], it["arch"]]))
+            .filter(|version| version["released"] == true)
+            .map(|version| json!([version["version"], version["arch"]]))
             .collect::<Value>()
     };
     (0..160).try_for_each(|number| fs::write(operator.path(&format!("arm/root/{number}")), "x"))?;
@@ -216,7 +216,8 @@ fn a_machine_is_told_that_it_has_no_release_and_then_gets_its_own_from_every_nod
     let n7 = boot(&link, &farm, 7, PXE, &["/bootfabric-has-no-image-for-arm64.efi"])?;
     let why = "the image `os` does not exist for aarch64";
     let arm = format!("{N7}&arch=arm64");
-    let explained = operator.wait(&format!("explain {N7}"), |it| it["machine"]["detail"] == why)?;
+    let explained =
+        operator.wait(&format!("explain {N7}"), |explanation| explanation["machine"]["detail"] == why)?;
     assert_eq!(
         (&explained["machine"]["state"], &explained["machine"]["arch"]),
         (&json!("failed"), &json!("aarch64"))
@@ -250,10 +251,12 @@ fn a_rollout_of_a_mixed_group_names_the_missing_release() -> anyhow::Result<()> 
     let pc = link.host("pc", "10.77.0.2/22")?;
     let _pc = operator.boot(this_program().as_ref(), &pc, 2, &id_of(&operator, "os@1")?, false)?;
     let kernel = format!("/boot/{}/kernel", id_of(&operator, "os@1/arm64")?);
-    eventually("the kernel", TIMEOUT, || get(&origin.host, ORIGIN, &kernel).ok().filter(|it| it.0 == "200"))?;
+    eventually("the kernel", TIMEOUT, || {
+        get(&origin.host, ORIGIN, &kernel).ok().filter(|response| response.0 == "200")
+    })?;
     boot(&link, &Farm::new(&link.host("clients", CLIENTS)?)?, 7, PXE, &[&kernel])?;
-    operator.wait(&format!("explain {N7}"), |it| it["machine"]["image"] == "os 1")?;
-    operator.wait("explain pc", |it| it["machine"]["state"] == "running")?;
+    operator.wait(&format!("explain {N7}"), |explanation| explanation["machine"]["image"] == "os 1")?;
+    operator.wait("explain pc", |explanation| explanation["machine"]["state"] == "running")?;
     has(&String::from_utf8(operator.run("status").stdout)?, &["running, os 1 x86_64"]);
 
     let why = operator.refused("rollout start os@2 --yes")?;

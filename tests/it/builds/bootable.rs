@@ -10,7 +10,7 @@ use testkit::parts::{self, KERNEL, User, done, json_of, refused};
 /// The lines that matter in the configuration of Rocky Linux 8's kernel.
 const EL8: &str =
     "CONFIG_ZRAM=y\nCONFIG_EXT4_FS=y\n# CONFIG_SQUASHFS_ZSTD is not set\n# CONFIG_CRYPTO_ZSTD is not set\n";
-/// The same for Rocky Linux 9.
+/// The lines that matter in the configuration of Rocky Linux 9's kernel.
 const EL9: &str = "CONFIG_ZRAM=y\nCONFIG_XFS_FS=y\nCONFIG_EXT4_FS=y\nCONFIG_RD_ZSTD=y\nCONFIG_SECURITY_SELINUX=y\nCONFIG_LSM=\"yama,selinux\"\n";
 
 const RULES: &str = r"

@@ -128,15 +128,15 @@ fn the_build_names_missing_firmware_and_its_package() {
         done(&output);
         output
     };
-    let said = String::from_utf8(build("").stderr).unwrap();
+    let messages = String::from_utf8(build("").stderr).unwrap();
     let row = ["firmware-bnx2x", "bnx2x/bnx2x-e2-7.13.1.fw"];
-    assert!(said.lines().any(|line| line.split_whitespace().eq(row)), "{said}");
-    assert!(said.contains("linux-firmware"), "{said}");
+    assert!(messages.lines().any(|line| line.split_whitespace().eq(row)), "{messages}");
+    assert!(messages.contains("linux-firmware"), "{messages}");
     let shown: serde_json::Value = serde_json::from_slice(&build("--json").stdout).unwrap();
     assert_eq!(shown["firmware"]["debian_packages"], serde_json::json!(["firmware-bnx2x"]));
     operator.write("root/lib/firmware/bnx2x/bnx2x-e2-7.13.1.fw", "firmware");
-    let said = String::from_utf8(build("").stderr).unwrap();
-    assert!(!said.contains("bnx2x-e2"), "{said}");
+    let messages = String::from_utf8(build("").stderr).unwrap();
+    assert!(!messages.contains("bnx2x-e2"), "{messages}");
 }
 
 #[test]
@@ -144,7 +144,7 @@ fn the_recipes_for_real_machines_install_the_firmware_that_the_guide_lists() {
     let guide = include_str!("../../../docs/02-images/04-drivers.md");
     let rows = guide.lines().filter(|line| line.starts_with('|'));
     let packages: Vec<_> =
-        rows.flat_map(|row| row.split('`')).filter(|it| it.starts_with("firmware-")).collect();
+        rows.flat_map(|row| row.split('`')).filter(|word| word.starts_with("firmware-")).collect();
     assert!(packages.contains(&"firmware-bnx2x"), "{packages:?}");
     for page in [
         include_str!("../../../README.md"),
@@ -180,11 +180,11 @@ fn the_build_names_passwords_of_repositories_and_drivers_that_were_not_built() {
     ));
     let output = build(&operator, "root --kernel kernel");
     done(&output);
-    let said = String::from_utf8(output.stderr).unwrap();
+    let messages = String::from_utf8(output.stderr).unwrap();
     for expected in ["/etc/apt/sources.list", "/etc/apt/auth.conf.d/v.conf", "cannot load them: late."] {
-        assert!(said.contains(expected), "{expected}: {said}");
+        assert!(messages.contains(expected), "{expected}: {messages}");
     }
-    assert!(!said.contains(PASSWORD), "{said}");
+    assert!(!messages.contains(PASSWORD), "{messages}");
 }
 
 /// The repository lacks the base system, so each build fails after apt has read it.
@@ -205,21 +205,21 @@ fn apt_gets_the_keys_and_passwords_of_a_recipe_and_errors_show_no_password() {
         let mirror = format!("deb [signed-by={key}] http://{login}{host}/ /");
         operator
             .write("a.toml", format!("suite = 'bookworm'\ndate = 2020-01-01\nmirror = '{mirror}'\n{more}"));
-        let said = refused(&build(&operator, "a.toml"));
-        assert!(!said.contains(PASSWORD) && !said.contains("move-keys"), "{said}");
-        (repository.was_trusted(), said)
+        let messages = refused(&build(&operator, "a.toml"));
+        assert!(!messages.contains(PASSWORD) && !messages.contains("move-keys"), "{messages}");
+        (repository.was_trusted(), messages)
     };
     let login = format!("site:{PASSWORD}@");
     let placed = "[[files]]\npath = '/etc/apt/keyrings/vendor.gpg'\nsource = 'vendor.gpg'";
     for (key, login, more) in
         [("/etc/apt/keyrings/vendor.gpg", &*login, placed), ("vendor.pub", "", "auth = 'auth.conf'")]
     {
-        let (trusted, said) = build(key, login, more);
-        assert!(trusted, "{said}");
+        let (trusted, messages) = build(key, login, more);
+        assert!(trusted, "{messages}");
     }
-    let (trusted, said) = build("/usr/share/keyrings/debian-archive-keyring.gpg", &login, "");
-    assert!(!trusted && said.contains("[signed-by=FILE]"), "{said}");
-    let (trusted, said) = build("vendor.gpg", &format!("other:{PASSWORD}@"), "");
-    assert!(!trusted && said.contains("check the user name and password"), "{said}");
+    let (trusted, messages) = build("/usr/share/keyrings/debian-archive-keyring.gpg", &login, "");
+    assert!(!trusted && messages.contains("[signed-by=FILE]"), "{messages}");
+    let (trusted, messages) = build("vendor.gpg", &format!("other:{PASSWORD}@"), "");
+    assert!(!trusted && messages.contains("check the user name and password"), "{messages}");
     assert_eq!(leftovers(&operator), 0);
 }

@@ -153,7 +153,7 @@ fn a_real_debian_is_the_same_with_and_without_the_cache() {
     let reused = build("--version=2");
     let fresh = build("--version=3 --no-cache");
     assert_eq!(
-        [&built, &reused, &fresh].map(|it| it["reused_system"].as_bool().unwrap()),
+        [&built, &reused, &fresh].map(|build| build["reused_system"].as_bool().unwrap()),
         [false, true, false]
     );
     assert_ne!(reused["release"]["root"], built["release"]["root"]);

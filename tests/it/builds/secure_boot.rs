@@ -147,8 +147,11 @@ fn enrolment_and_revocation_ask_first_and_need_the_kek() {
     fs::remove_dir_all(operator.path("home")).unwrap();
     operator.done("restore backup").unwrap();
     let status = operator.done_json("secure-boot status").unwrap();
-    let states =
-        status["signed"].as_array().unwrap().iter().map(|it| (it["enrols"] == true, it["revoked"] == true));
+    let states = status["signed"]
+        .as_array()
+        .unwrap()
+        .iter()
+        .map(|version| (version["enrols"] == true, version["revoked"] == true));
     assert_eq!(
         (states.collect::<Vec<_>>(), &status["can_sign"]),
         (vec![(false, false), (true, true)], &true.into())

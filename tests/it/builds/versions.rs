@@ -30,9 +30,9 @@ fn the_next_version_keeps_the_options_of_the_last_until_they_are_dropped() -> an
     let first = operator.json(&format!("image build root {ALWAYS} {options}"))?;
     operator.shell("rm -r firmware loader");
 
-    let said = printed(&operator, &format!("image build root {ALWAYS}"));
+    let messages = printed(&operator, &format!("image build root {ALWAYS}"));
     has(
-        &said,
+        &messages,
         &["Keeps from x@1: --cmdline 'console=ttyS1 iommu=pt', --root-mode tmpfs", "--disk", "--defaults"],
     );
     let third = operator.json(&format!("image build root {ALWAYS}"))?;

@@ -19,8 +19,8 @@ use testkit::parts::{failed, has, succeeded};
 
 use mock::{Mock, PASSWORD, Tls, Vendor};
 
-/// Long enough for any BMC that answers, on a busy computer.
-pub(crate) const PATIENT: &str = "--timeout=120";
+/// A timeout that is long enough for any BMC that answers, on a busy computer.
+pub(crate) const LONG_TIMEOUT: &str = "--timeout=120";
 
 /// Gives the machines `n1`, `n2` and so on the BMCs at these `ports` of loopback.
 pub(crate) fn configure(operator: &Operator, ports: impl IntoIterator<Item = u16>, more: &str) {
@@ -49,12 +49,12 @@ pub(crate) fn partly(output: &Output) -> String {
 
 /// Runs a command with enough time for all BMCs, and returns its transcript.
 fn transcript(operator: &Operator, words: &str) -> String {
-    operator.transcript(&format!("{words} {PATIENT}"))
+    operator.transcript(&format!("{words} {LONG_TIMEOUT}"))
 }
 
 /// Runs a command, and returns its exit status and the kind of each machine's error. A machine without one has `ok`.
 fn kinds(operator: &Operator, words: &str) -> (i32, String) {
-    let output = operator.run(&format!("{words} {PATIENT} --json"));
+    let output = operator.run(&format!("{words} {LONG_TIMEOUT} --json"));
     let printed: Value = serde_json::from_slice(&output.stdout).unwrap();
     let kinds = each(&printed["machines"]).map(|machine| machine["error"]["kind"].as_str().unwrap_or("ok"));
     (output.status.code().unwrap(), kinds.collect::<Vec<_>>().join(" "))
@@ -69,13 +69,17 @@ fn the_machines_of_all_vendors_are_cycled_into_a_network_boot() {
     let more = "node.n5.bmc.system = 'own'\ngroup.g = {}\nnode.'n[3-5]'.group = 'g'\n";
     configure(&operator, mocks.iter().map(|mock| mock.port), more);
     store(&operator, "all", PASSWORD);
-    assert_eq!(operator.printed(&format!("power status all {PATIENT}")).unwrap(), "n1: off\nn[2-5]: on\n");
+    assert_eq!(
+        operator.printed(&format!("power status all {LONG_TIMEOUT}")).unwrap(),
+        "n1: off\nn[2-5]: on\n"
+    );
 
     let refused = ["power off all", "power cycle all", "power off n[5-6]"];
     assert_snapshot!(refused.map(|words| operator.transcript(words)).concat());
-    let cycled = operator.printed(&format!("power cycle n[1-2] @g --network-boot --yes {PATIENT}")).unwrap();
+    let cycled =
+        operator.printed(&format!("power cycle n[1-2] @g --network-boot --yes {LONG_TIMEOUT}")).unwrap();
     assert_eq!(cycled, "n[2-5]: switched off and on\nn1: switched on\n");
-    let off = operator.done_json(&format!("power off n1 {PATIENT}")).unwrap();
+    let off = operator.done_json(&format!("power off n1 {LONG_TIMEOUT}")).unwrap();
     let n1 = json!({ "name": "n1", "bmc": "127.0.0.1", "before": "on", "power": "off", "error": null });
     assert_eq!(off, json!({ "machines": [n1] }));
     assert_eq!(mocks[0].state().did, ["on:pxe", "off"]);
@@ -128,7 +132,7 @@ fn silent_bmcs_and_old_tls_get_their_own_advice() {
     let operator = Operator::with_fabric("");
     // The first two accept connections, and say nothing.
     let listeners = [(); 3].map(|()| TcpListener::bind("127.0.0.1:0").unwrap());
-    configure(&operator, listeners.iter().map(|it| it.local_addr().unwrap().port()), "");
+    configure(&operator, listeners.iter().map(|listener| listener.local_addr().unwrap().port()), "");
     store(&operator, "all", PASSWORD);
     let output = operator.run("power status n[1-2] --timeout=1 --json");
     assert_snapshot!(String::from_utf8_lossy(&output.stderr));
@@ -143,7 +147,7 @@ fn silent_bmcs_and_old_tls_get_their_own_advice() {
             let _ = std::io::copy(&mut stream, &mut std::io::sink());
         }
     });
-    let printed = partly(&operator.run(&format!("power status n3 {PATIENT}")));
+    let printed = partly(&operator.run(&format!("power status n3 {LONG_TIMEOUT}")));
     has(&printed, &["the TLS handshake failed (curl: (35) ", "bmc.protocol = \"ipmi\""]);
 }
 
@@ -162,7 +166,7 @@ fn check_pinning(kind: Tls) {
     let mock = Mock::start(Vendor::Plain, &old, true);
     configure(&operator, [mock.port], "");
     store(&operator, "all", PASSWORD);
-    let status = || operator.run(&format!("power status n1 {PATIENT}"));
+    let status = || operator.run(&format!("power status n1 {LONG_TIMEOUT}"));
 
     // A key that cannot be stored is not pinned.
     std::os::unix::fs::symlink("nowhere", operator.path("home/bmc/keys")).unwrap();
@@ -181,9 +185,12 @@ fn check_pinning(kind: Tls) {
 
     mock.state().key = new;
     assert_snapshot!("changed_certificate", transcript(&operator, "power status n1"));
-    has(&operator.refused(&format!("bmc trust n1 {PATIENT}")).unwrap(), &[&old_print, &new_print, "--yes"]);
+    has(
+        &operator.refused(&format!("bmc trust n1 {LONG_TIMEOUT}")).unwrap(),
+        &[&old_print, &new_print, "--yes"],
+    );
     assert_eq!(kinds(&operator, "power status n1"), (1, "certificate".into()));
-    assert_eq!(operator.printed(&format!("bmc trust n1 --yes {PATIENT}")).unwrap(), "n1: pinned\n");
+    assert_eq!(operator.printed(&format!("bmc trust n1 --yes {LONG_TIMEOUT}")).unwrap(), "n1: pinned\n");
     assert_eq!(mock.state().requests, requests);
     assert_eq!(succeeded(&status()), "n1: on\n");
 
@@ -213,7 +220,7 @@ fn a_password_is_in_no_argument_log_or_backup() {
     let curl = operator.shell("command -v curl");
     operator.write("bin/curl", format!("#!/bin/sh\necho \"$@\" >>arguments\nexec {} \"$@\"\n", curl.trim()));
     fs::set_permissions(operator.path("bin/curl"), fs::Permissions::from_mode(0o755)).unwrap();
-    let mut command = operator.command(&format!("-vv power status n1 {PATIENT}"));
+    let mut command = operator.command(&format!("-vv power status n1 {LONG_TIMEOUT}"));
     let status = command.env("PATH", operator.path("bin")).output().unwrap();
     assert!(status.status.success(), "{status:?}");
     let [backup, arguments] = ["backup", "arguments"].map(|name| fs::read(operator.path(name)).unwrap());
@@ -226,7 +233,7 @@ fn a_password_is_in_no_argument_log_or_backup() {
     operator.write("secret-of-n1", format!("{PASSWORD}\nsecond line\n"));
     store(&operator, "all", "wrong");
     operator.done("bmc password n1 --command 'cat secret-of-{name}'").unwrap();
-    operator.done(&format!("power status n1 {PATIENT}")).unwrap();
+    operator.done(&format!("power status n1 {LONG_TIMEOUT}")).unwrap();
     operator.done("bmc password n1 --remove").unwrap();
     assert_eq!(kinds(&operator, "power status n1"), (1, "login".into()));
     fs::set_permissions(&file, fs::Permissions::from_mode(0o644)).unwrap();
@@ -285,7 +292,7 @@ fn machines_get_their_names_from_their_bmcs() {
     store(&operator, "all", PASSWORD);
     mocks[2].state().is_on = true;
     let mut shown = transcript(&operator, "config name all --power-on");
-    let words = format!("config name all --bmc {PATIENT}");
+    let words = format!("config name all --bmc {LONG_TIMEOUT}");
     let output = operator.run(&words);
     shown += &testkit::transcript::of(&words, &output, &operator.directory);
     let named = partly(&output);
@@ -317,8 +324,9 @@ fn soak_a_thousand_bmcs_of_which_fifty_are_dead() {
     configure(&operator, (1..=1000).map(port), "");
     store(&operator, "all", PASSWORD);
     for run in ["first use", "pinned"] {
-        let used =
-            || getrusage(UsageWho::RUSAGE_CHILDREN).map(|it| it.user_time() + it.system_time()).unwrap();
+        let used = || {
+            getrusage(UsageWho::RUSAGE_CHILDREN).map(|usage| usage.user_time() + usage.system_time()).unwrap()
+        };
         let began = std::time::Instant::now();
         let before = used();
         let printed = partly(&operator.run("power status all --json"));

@@ -24,9 +24,9 @@ fn a_file_that_the_configuration_does_not_use_is_not_signed() {
 
 /// Checks that `command` is refused for the secret `walnut` in the argument `name`, and does not print the secret.
 fn refuses_argument(operator: &Operator, command: &str, name: &str) {
-    let said = operator.refused(command).unwrap();
-    has(&said, &[name, "has a password", "--allow-private-keys"]);
-    assert!(!said.contains("walnut"), "{said}");
+    let messages = operator.refused(command).unwrap();
+    has(&messages, &[name, "has a password", "--allow-private-keys"]);
+    assert!(!messages.contains("walnut"), "{messages}");
 }
 
 #[test]

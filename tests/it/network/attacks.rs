@@ -39,9 +39,9 @@ struct Rogue {
     swarms: Vec<SwarmHandle>,
 }
 
-struct Nothing;
+struct EmptySource;
 
-impl ObjectSource for Nothing {
+impl ObjectSource for EmptySource {
     fn object(&self, _: &ObjectId) -> Option<Bytes> {
         None
     }
@@ -76,7 +76,7 @@ impl Rogue {
                     first_peers: peers.to_vec(),
                     mdns: false,
                     me: claims,
-                    objects: Arc::new(Nothing),
+                    objects: Arc::new(EmptySource),
                     shutdown: CancellationToken::new(),
                 };
                 let (swarm, mut events) = runtime.block_on(Swarm::start_private(config, 0))?;

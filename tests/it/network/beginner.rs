@@ -79,15 +79,15 @@ impl HostWithUsers {
 /// Runs a command that must succeed without a message, and returns its output.
 fn quietly(mut command: Command) -> anyhow::Result<String> {
     let output = command.output()?;
-    let said = String::from_utf8_lossy(&output.stderr);
-    ensure!(output.status.success() && said.is_empty(), "{}: {said}", output.status);
+    let printed = String::from_utf8_lossy(&output.stderr);
+    ensure!(output.status.success() && printed.is_empty(), "{}: {printed}", output.status);
     Ok(String::from_utf8(output.stdout)?)
 }
 
 /// Runs a command that must fail with these `words`, and returns its message.
 fn fails(mut command: Command, words: &str) -> anyhow::Result<String> {
     let output = command.output()?;
-    let said = String::from_utf8(output.stderr)?;
-    ensure!(!output.status.success() && said.contains(words), "no failure with `{words}`: {said}");
-    Ok(said)
+    let printed = String::from_utf8(output.stderr)?;
+    ensure!(!output.status.success() && printed.contains(words), "no failure with `{words}`: {printed}");
+    Ok(printed)
 }

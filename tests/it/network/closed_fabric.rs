@@ -128,7 +128,7 @@ fn members_admit_known_machines_until_an_operator_revokes_one_or_takes_that_over
         Ok(())
     })?;
     set_with_secret(&mut site, "admit = 'operator'", "")?;
-    assert!(site.home.said.contains("members stop vouching"), "{}", site.home.said);
+    assert!(site.home.last_output.contains("members stop vouching"), "{}", site.home.last_output);
     eventually("a closed page", DEADLINE, || page(&site).err().map(drop))?;
     reset(&mut site, "m3")?;
     refusal_of(&site, "m3", None)?;

@@ -115,14 +115,14 @@ fn report(site: &Site, problems: &[&str]) -> anyhow::Result<()> {
 fn a_firewall_that_cuts_all_machines_off_is_undone_and_its_correction_arrives() -> anyhow::Result<()> {
     let Some((site, machines)) = boot("all-cut-off", &[""; 3])? else { return Ok(()) };
     site.write("cluster.toml", &configuration(&[firewall(ONLY_SSH).as_str(); 3]))?;
-    let said = site.operator.done("config set --yes configuration")?;
-    ensure!(!said.contains("reached no machine"), "{said}");
+    let messages = site.operator.done("config set --yes configuration")?;
+    ensure!(!messages.contains("reached no machine"), "{messages}");
     for machine in &machines {
         shows(machine, "nft list ruleset", "policy drop")?;
     }
     let change =
         format!("Configuration {} may have cut it off", site.operator.json("config status")?["generation"]);
-    site.operator.wait("explain m1", |it| it["causes"][0].to_string().contains(&change))?;
+    site.operator.wait("explain m1", |explanation| explanation["causes"][0].to_string().contains(&change))?;
 
     site.configure(&configuration(&[firewall(HARMLESS).as_str(); 3]))?;
     for machine in &machines {
@@ -334,6 +334,7 @@ fn an_upgrade_continues_the_trial_and_the_refusal_of_the_last_release() -> anyho
         ensure!(has_mtu(&machine.host, "mtu 1500 "));
         assert_eq!(count_events(&machine.host, "network-set"), 1);
     }
-    let says = |machine: &&Value| machine["problem"].as_str().is_some_and(|it| it.contains("was undone"));
+    let says =
+        |machine: &&Value| machine["problem"].as_str().is_some_and(|problem| problem.contains("was undone"));
     operator.wait("config status", |status| each(&status["machines"]).filter(says).count() == 2).map(drop)
 }

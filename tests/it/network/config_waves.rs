@@ -76,9 +76,9 @@ fn a_failing_change_stops_at_one_machine_and_its_correction_reaches_all() -> any
     ensure!(site.run("config diff configuration")?.contains("config set --waves"));
     let output =
         site.operator.run(&format!("{} {COMMANDS}", command_of_guide("--patience").replace("2m", "10s")));
-    let said = testkit::parts::refused(&output);
-    ensure!(said.contains(&format!("FAILED, back on configuration {active}")), "{said}");
-    ensure!(said.contains("slurmd.service has failed"), "{said}");
+    let messages = testkit::parts::refused(&output);
+    ensure!(messages.contains(&format!("FAILED, back on configuration {active}")), "{messages}");
+    ensure!(messages.contains("slurmd.service has failed"), "{messages}");
     assert_eq!(log(&site), "drain n1\nresume n1\n");
     assert_eq!(machines.iter().map(restarts).collect::<Vec<_>>(), [2, 0, 0]);
     site.operator.wait("config status", |status| status["done"] == 3 && status["generation"] == active)?;
@@ -89,8 +89,8 @@ fn a_failing_change_stops_at_one_machine_and_its_correction_reaches_all() -> any
     fs::write(machines[1].root.join("run/failed"), "")?;
     let at_once = site.operator.refused("config set configuration")?;
     ensure!(at_once.contains("has failed on n1"), "{at_once}");
-    let said = site.operator.done(&format!("{} {COMMANDS}", command_of_guide("--no-wait")))?;
-    ensure!(said.contains("had --health, and these have none"), "{said}");
+    let messages = site.operator.done(&format!("{} {COMMANDS}", command_of_guide("--no-wait")))?;
+    ensure!(messages.contains("had --health, and these have none"), "{messages}");
     let has_new = |machine: &Machine| read(machine, "etc/slurm.conf").starts_with("new");
     eventually("the canary has the change", TIMEOUT, || has_new(&machines[0]).then_some(()))?;
     // The canary is on trial for a minute.
@@ -142,8 +142,11 @@ fn a_machine_reboots_in_its_turn_and_again_if_it_fails() -> anyhow::Result<()> {
 
     site.run("boot once local-disk n2 --yes")?;
     site.write("cluster.toml", &of_two("test.bad"))?;
-    let said = site.operator.done(&format!("{set} --no-wait"))?;
-    ensure!(said.contains("decides the next boot of n2") && said.contains("waves on n1:"), "{said}");
+    let messages = site.operator.done(&format!("{set} --no-wait"))?;
+    ensure!(
+        messages.contains("decides the next boot of n2") && messages.contains("waves on n1:"),
+        "{messages}"
+    );
     let canary = site.reboot_when_asked(machines.remove(0))?;
     ensure!(read(&canary, "run/cmdline").contains("test.bad"));
     let canary = site.reboot_when_asked(canary)?;

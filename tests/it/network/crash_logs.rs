@@ -54,8 +54,9 @@ fn explain_shows_the_log_that_a_crashed_kernel_has_left() -> anyhow::Result<()> 
     fs::write(config.state.join(CRASH), serde_json::to_vec(&crash)?)?;
     operator.start_agent(this_program().as_ref(), &host, &config)?;
 
-    let found =
-        operator.wait("explain n07", |it| it["machine"]["state"] == "running" && !it["log"].is_null())?;
+    let found = operator.wait("explain n07", |explanation| {
+        explanation["machine"]["state"] == "running" && !explanation["log"].is_null()
+    })?;
     assert_eq!(found["log"]["crash"], true);
     assert_eq!(found["log"]["lines"], json!(LOG));
     let at = found["log"]["at"].as_u64().context("no time")?;

@@ -74,7 +74,7 @@ fn a_shim_is_taken_from_the_root_and_must_accept_grub_and_kernel() {
     has(&operator.refused(&with_signed).unwrap(), &["has not signed GRUB"]);
     let grub = fs::read(signed.join(GRUB)).unwrap();
     let mut revoked = grub.clone();
-    let generation = grub.windows(6).rposition(|it| it == b"\ngrub,").unwrap() + 6;
+    let generation = grub.windows(6).rposition(|window| window == b"\ngrub,").unwrap() + 6;
     revoked[generation] = b'1';
     operator.write("root/boot/efi/EFI/rocky/grubx64.efi", revoked);
     has(&operator.refused(&with_signed).unwrap(), &["has revoked"]);
@@ -172,9 +172,9 @@ fn the_loaders_of_enterprise_linux_are_found_and_an_old_ipxe_is_named() {
     assert_eq!(shown["release"]["loaders"][0]["blob"]["size"], "for a BIOS".len());
 
     let recent = unpacked("trixie", &["ipxe"]).join("usr/lib/ipxe/snponly.efi");
-    let said =
+    let messages =
         notes(&operator, &format!("image add t --script s.ipxe --loader snponly.efi={}", recent.display()));
-    assert!(!said.contains("2023"), "{said}");
+    assert!(!messages.contains("2023"), "{messages}");
 }
 
 /// Starts a node with the image `t`, and returns a client that the configuration lists with the image `tool`.

@@ -85,7 +85,7 @@ fn every_member_serves_the_files_that_two_keep_after_the_operator_has_left() -> 
     operator.set_configuration(&format!("node.n7 = {{mac = '{N7}', image = 'tool'}}"))?;
     eventually("a keeper", TIMEOUT, || keepers().pop())?;
     origin.process.kill()?;
-    let keepers = eventually("two keepers", TIMEOUT, || Some(keepers()).filter(|it| it.len() == 2))?;
+    let keepers = eventually("two keepers", TIMEOUT, || Some(keepers()).filter(|found| found.len() == 2))?;
     let client = link.host("client", CLIENTS)?;
     let check = |node: &Node| {
         let script = script(&client, node.address, N7, &format!("fetch=http://{}:80/boot/", node.address))?;
@@ -124,7 +124,7 @@ fn an_order_counts_for_one_boot_at_every_node_and_status_follows_it() -> anyhow:
     let n8 = boot(&link, &farm, 8, IPXE, &[])?;
     let everywhere = |text| nodes.iter().try_for_each(|node| script(&n7, *node, N7, text).map(drop));
     let state = |name: &str, state: &str| {
-        operator.wait(&format!("explain {name}"), |it| it["machine"]["state"] == state)
+        operator.wait(&format!("explain {name}"), |explanation| explanation["machine"]["state"] == state)
     };
     let refused = ["boot once test n7", "boot once tool n7 --cycle", "boot once tool n9"];
     insta::assert_snapshot!(
@@ -156,8 +156,9 @@ fn an_order_counts_for_one_boot_at_every_node_and_status_follows_it() -> anyhow:
     assert_eq!(get(&n7, nodes[0], path_in(&ordered, "/started"))?.0, "200");
     get(&n7, nodes[0], &path_in(&ordered, "fetch=").replace("root", "optional.efi"))?;
     assert_eq!(state("n7", "foreign")?["machine"]["image"], "tool 2");
-    operator
-        .wait("explain n7", |it| it["causes"].to_string().contains("It requested `live/optional.efi`"))?;
+    operator.wait("explain n7", |explanation| {
+        explanation["causes"].to_string().contains("It requested `live/optional.efi`")
+    })?;
     assert_eq!(operator.json("boot ls")?, json!([]));
     operator.done("config status --wait")?;
     assert_eq!(operator.json("config status")?["foreign"], json!(["n7", "n8"]));

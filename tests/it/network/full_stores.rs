@@ -46,7 +46,8 @@ fn fabric_of(operator: &Operator) -> anyhow::Result<Fabric> {
 
 /// Returns the versions in `image ls`.
 fn labels(operator: &Operator) -> anyhow::Result<Vec<String>> {
-    let label = |it: &serde_json::Value| format!("{}@{}", it["name"], it["version"]).replace('"', "");
+    let label =
+        |version: &serde_json::Value| format!("{}@{}", version["name"], version["version"]).replace('"', "");
     Ok(each(&operator.json("image ls")?).map(label).collect())
 }
 
@@ -61,7 +62,7 @@ fn build(operator: &Operator, version: u8) -> anyhow::Result<Built> {
     write_root(operator, version);
     operator.done(&format!("image build {PARTS} --fast --name node --version {version}"))?;
     let versions = operator.json("image ls")?;
-    let newest = each(&versions).find(|it| it["name"] == "node").context("no version")?;
+    let newest = each(&versions).find(|version| version["name"] == "node").context("no version")?;
     Ok(Built {
         release: newest["id"].as_str().context("no id")?.to_owned(),
         root: newest["release"]["root"]["blob"].as_str().context("no root")?.to_owned(),
@@ -131,7 +132,7 @@ fn a_store_may_have_more_blobs_than_the_shell_allows_open_files() -> anyhow::Res
         }
         run(&mut build);
     }
-    assert_eq!(each(&operator.json("image ls")?).filter(|it| it["complete"] == true).count(), 4);
+    assert_eq!(each(&operator.json("image ls")?).filter(|version| version["complete"] == true).count(), 4);
     Ok(())
 }
 

@@ -130,7 +130,9 @@ fn the_rails_of_the_guide_come_late_and_return_with_their_driver() -> anyhow::Re
         fs::write(site.cluster("net/cable1/phys_port_name"), port_name)?;
         site.configure(&format!("{}\n[all]\nfiles.'/etc/motd'.text = '{port_name}'", configuration()))?;
         let motd = machine.root.join("etc/motd");
-        eventually("the change", TIMEOUT, || fs::read_to_string(&motd).ok().filter(|it| it == port_name))?;
+        eventually("the change", TIMEOUT, || {
+            fs::read_to_string(&motd).ok().filter(|text| text == port_name)
+        })?;
         site.config_status(state, "")?;
         assert_eq!(shell(&machine, SETTINGS), configured);
     }
@@ -253,10 +255,10 @@ fn the_build_and_the_check_name_the_image_s_settings_for_cards_and_too_long_argu
     site.write("cluster.toml", &format!("{NODE}kernel-args = '{}'", "a".repeat(800)))?;
     let checked = site.operator.run("config check configuration");
     for output in [built, checked] {
-        let said = String::from_utf8_lossy(&[output.stdout, output.stderr].concat()).into_owned();
+        let messages = String::from_utf8_lossy(&[output.stdout, output.stderr].concat()).into_owned();
         assert!(
-            output.status.success() && said.contains("in /etc/netplan/50-site.yaml do not apply"),
-            "{said}"
+            output.status.success() && messages.contains("in /etc/netplan/50-site.yaml do not apply"),
+            "{messages}"
         );
     }
     site.up()?;

@@ -82,9 +82,10 @@ pub(crate) fn announce(switch: &Namespace, port: &str, name: &str) -> anyhow::Re
         frame.extend([kind << 1, u8::try_from(value.len())?].iter().chain(value));
     }
     switch.run(|| {
-        let mut interfaces = nix::ifaddrs::getifaddrs()?.filter(|it| it.interface_name == port);
-        let address =
-            interfaces.find_map(|it| it.address?.as_link_addr().copied()).context("no such port")?;
+        let mut interfaces = nix::ifaddrs::getifaddrs()?.filter(|interface| interface.interface_name == port);
+        let address = interfaces
+            .find_map(|interface| interface.address?.as_link_addr().copied())
+            .context("no such port")?;
         let socket = socket(AddressFamily::Packet, SockType::Raw, SockFlag::SOCK_CLOEXEC, None)?;
         sendto(socket.as_raw_fd(), &frame, &address, MsgFlags::empty())?;
         Ok(())
@@ -127,8 +128,8 @@ fn machines_report_their_switch_ports_and_one_that_is_off_is_named() -> anyhow::
 
     nodes[0].process.kill()?;
     operator.wait_until_listed(&json!({"name": "m1", "online": false}))?;
-    let said = operator.refused("hardware m1")?;
-    ensure!(said.contains("m1: offline: this is what it reported"), "{said}");
+    let reported = operator.refused("hardware m1")?;
+    ensure!(reported.contains("m1: offline: this is what it reported"), "{reported}");
     ensure!(String::from_utf8(operator.run("hardware m1").stdout)?.contains("1/0/7"));
     Ok(())
 }
@@ -200,8 +201,8 @@ fn the_replacement_of_a_listed_machine_gets_another_key() -> anyhow::Result<()> 
     operator.done("config set listed.toml --yes")?;
     let key = || -> anyhow::Result<String> {
         let all = operator.json("member ls")?;
-        let member = each(&all["members"]).find(|it| it["name"] == "n1.listed");
-        member.and_then(|it| it["node"].as_str()).map(str::to_owned).with_context(|| all.to_string())
+        let member = each(&all["members"]).find(|member| member["name"] == "n1.listed");
+        member.and_then(|member| member["node"].as_str()).map(str::to_owned).with_context(|| all.to_string())
     };
     let old = key()?;
     operator
@@ -232,7 +233,7 @@ fn a_replaced_machine_leaves_the_status_and_its_address_to_the_new_one() -> anyh
     let offer = eventually("an offer", TIMEOUT, || {
         farm.socket.send_to(&packet(7, 1, Ipv4Addr::UNSPECIFIED, &PXE_CLIENT), "255.255.255.255:67").unwrap();
         farm.next(Instant::now() + testkit::link::RETRY)
-            .filter(|it| it.kind == DhcpKind::Offer && it.xid & 0xff == 7)
+            .filter(|reply| reply.kind == DhcpKind::Offer && reply.xid & 0xff == 7)
     })?;
     ensure!(offer.yiaddr == Ipv4Addr::new(10, 77, 0, 7), "{}", offer.yiaddr);
 

@@ -74,7 +74,7 @@ fn the_configuration_of_the_guide_finds_a_missing_gpu_after_a_boot() -> anyhow::
     site.configure(&format!("{}{NODE}group = 'gpu'\n", block_with(PAGE, EXAMPLE)))?;
     site.up()?;
     site.boot("g1", 11)?;
-    let shown = site.explains("g1", |it| it["faults"] == json!(["health-check"]))?;
+    let shown = site.explains("g1", |machine| machine["faults"] == json!(["health-check"]))?;
     assert_eq!(shown["detail"], "10-gpus: 7 of 8 GPUs");
     Ok(())
 }
@@ -88,7 +88,9 @@ fn a_check_without_a_mode_is_reported_and_one_from_windows_runs() -> anyhow::Res
     insta::assert_snapshot!("check_without_mode", site.operator.transcript("config check configuration"));
     site.up()?;
     site.boot("g1", 11)?;
-    site.explains("g1", |it| it["detail"].as_str().is_some_and(|it| it.contains("is not executable")))?;
+    site.explains("g1", |machine| {
+        machine["detail"].as_str().is_some_and(|detail| detail.contains("is not executable"))
+    })?;
     site.configure(&format!("{entry}mode = '0755'"))?;
-    site.explains("g1", |it| it["detail"] == "10-gpus: it runs").map(drop)
+    site.explains("g1", |machine| machine["detail"] == "10-gpus: it runs").map(drop)
 }

@@ -83,7 +83,7 @@ impl GuestNetwork {
         self.start(host, config).map(Some)
     }
 
-    /// The same, for as long as it takes.
+    /// Boots a machine with [`Self::try_network_boot`], in up to four attempts.
     fn network_boot(&self, host: &Host, volatile: bool) -> anyhow::Result<LeaseHolder> {
         for _ in 0..4 {
             if let Some(machine) = self.try_network_boot(host, volatile)? {
@@ -104,8 +104,8 @@ impl GuestNetwork {
     fn boot(&self, host: &Host, prefix: u8) -> anyhow::Result<LeaseHolder> {
         let mut loader = host.command("busybox");
         loader.args(["udhcpc", "-nqfB", "-t", "30", "-T", "1", "-s", "/bin/true", "-i", host.interface()]);
-        let said = String::from_utf8(loader.output()?.stderr)?;
-        let (_, rest) = said.split_once("lease of ").context(said.clone())?;
+        let messages = String::from_utf8(loader.output()?.stderr)?;
+        let (_, rest) = messages.split_once("lease of ").context(messages.clone())?;
         let address = format!("{}/{prefix}", rest.split(' ').next().unwrap_or_default());
         host.add_address(address.parse()?)?;
         if prefix > 16 {
@@ -114,7 +114,7 @@ impl GuestNetwork {
         let line = &kernel_command(host, ORIGIN, &host.mac().to_string())?;
         let line = model::kernel_cmdline::Parsed::read(line).line;
         ensure!(
-            line.address.is_some_and(|it| it.prefix_len() == 16),
+            line.address.is_some_and(|address| address.prefix_len() == 16),
             "a loader without a netmask gets {line:?}"
         );
         let config = NodeConfig {
@@ -142,7 +142,7 @@ impl GuestNetwork {
         };
         let is_wanted = |status: &Value| {
             each(&status["machines"]).any(is_shown)
-                && each(&status["peers"]).any(|it| it["address"] == address)
+                && each(&status["peers"]).any(|peer| peer["address"] == address)
         };
         self.operator.wait("status", is_wanted).map(drop)
     }
@@ -341,8 +341,8 @@ fn a_wider_subnet_and_other_routes_need_a_reboot_and_the_machine_says_so_until_t
 
     let routes = "node.m1.options.classless-static-route = ['192.0.2.0/24 via 172.20.0.7', '0.0.0.0/0 via 172.20.0.251']";
     for (prefix, router, more) in [(16, 251, ""), (16, 250, routes), (15, 250, "")] {
-        let said = set(prefix, router, more)?;
-        ensure!(said.contains("need a reboot: m1"), "{said}");
+        let messages = set(prefix, router, more)?;
+        ensure!(messages.contains("need a reboot: m1"), "{messages}");
         wait_for_state("needs-reboot")?;
         network.operator.done("config undo --yes")?;
         wait_for_state("done")?;

@@ -67,7 +67,9 @@ fn all_nodes_show_a_machine_that_one_of_them_boots_and_why_another_one_fails() -
     let nodes = link.nodes(&home, 3)?;
     for node in &nodes {
         let name = node.host.name();
-        all_show(&nodes, name, |it| it["name"] == name && it["stage"] == "running" && it["online"] == true)?;
+        all_show(&nodes, name, |machine| {
+            machine["name"] == name && machine["stage"] == "running" && machine["online"] == true
+        })?;
     }
 
     let host = link.host("clients", CLIENTS)?;
@@ -75,7 +77,7 @@ fn all_nodes_show_a_machine_that_one_of_them_boots_and_why_another_one_fails() -
     let boots = boot(&farm, 1)?;
     let fails = boot(&farm, 2)?;
     let of = |n: u8, key: &'static str, value: &'static str| {
-        move |it: &Value| it["mac"] == format!("02:bf:00:00:00:{n:02x}") && it[key] == value
+        move |machine: &Value| machine["mac"] == format!("02:bf:00:00:00:{n:02x}") && machine[key] == value
     };
     let silent = all_show(&nodes, "a machine with an address", of(1, "stage", "dhcp"))?;
     assert_eq!((&silent["online"], &silent["failure"]), (&false.into(), &"".into()));

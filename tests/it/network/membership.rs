@@ -168,7 +168,7 @@ fn soak_two_hundred_nodes_agree_after_deaths_a_split_and_a_power_cycle() -> anyh
 
     let is_away = |number: u8| number > 100;
     let away: Vec<_> =
-        cluster.hosts.iter().filter(|(it, _)| is_away(**it)).map(|(_, host)| host.port()).collect();
+        cluster.hosts.iter().filter(|(number, _)| is_away(**number)).map(|(_, host)| host.port()).collect();
     let start = Instant::now();
     cluster.link.switch.split(&away)?;
     cluster.agree(is_away)?;

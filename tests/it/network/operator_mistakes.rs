@@ -30,9 +30,10 @@ fn program() -> anyhow::Result<PathBuf> {
 fn refused_as_harm(operator: &Operator, words: &str) -> anyhow::Result<String> {
     let before = operator.json("log")?;
     let output = operator.run(&format!("{words} --json"));
-    let said = String::from_utf8_lossy(&output.stderr);
-    ensure!(output.status.code() == Some(1), "`{words}` is not refused ({}): {said}", output.status);
-    let json: Value = serde_json::from_slice(&output.stdout).with_context(|| format!("{words}: {said}"))?;
+    let printed = String::from_utf8_lossy(&output.stderr);
+    ensure!(output.status.code() == Some(1), "`{words}` is not refused ({}): {printed}", output.status);
+    let json: Value =
+        serde_json::from_slice(&output.stdout).with_context(|| format!("{words}: {printed}"))?;
     ensure!(json["error"]["kind"] == "harm", "{words}: {json}");
     ensure!(operator.json("log")? == before, "`{words}` has signed a change");
     Ok(json["error"]["message"].as_str().context("the error has no message")?.to_owned())
@@ -53,7 +54,9 @@ fn warns_of(messages: &str, words: &str) -> bool {
 
 /// Waits until the operator's node sees exactly `count` machines run.
 fn wait_until_running(operator: &Operator, count: usize) -> anyhow::Result<()> {
-    let runs = |it: &&Value| it["image"] == "node" && it["stage"] == "running" && it["online"] == true;
+    let runs = |machine: &&Value| {
+        machine["image"] == "node" && machine["stage"] == "running" && machine["online"] == true
+    };
     operator.wait("status", |status| each(&status["machines"]).filter(runs).count() == count).map(drop)
 }
 

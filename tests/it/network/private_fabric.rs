@@ -155,7 +155,7 @@ fn get(at: SocketAddr, target: &str) -> std::io::Result<String> {
     Ok(String::from_utf8_lossy(&answer).into_owned())
 }
 
-/// The same over TLS with the node that has `key`, showing a token or none.
+/// Like [`get`], over TLS with the node that has `key`, showing a token or none.
 fn get_secure(
     at: SocketAddr,
     key: NodePublicKey,

@@ -31,7 +31,7 @@ fn racks_boot_themselves(name: &str, relay: Relay) -> anyhow::Result<()> {
     // The second is a neighbour of the first. The others have empty racks, and one of those is the first subnet.
     let others = [site.boot(2, 1)?, site.boot(3, 2)?, site.boot(4, 0)?];
     assert_eq!(
-        others.each_ref().map(|it| (it.server, rack_of(it.address()))),
+        others.each_ref().map(|offer| (offer.server, rack_of(offer.address()))),
         [1, 2, 0].map(|rack| (TARGET, rack))
     );
     let [second, third, fourth] = &others;
@@ -41,7 +41,10 @@ fn racks_boot_themselves(name: &str, relay: Relay) -> anyhow::Result<()> {
     assert_eq!(fifth.config.first_peers[0], third.address(), "the script names the rack mate first");
     site.racks.set_spine(false)?;
     let alone = [site.boot(6, 0)?, site.boot(7, 1)?, site.boot(8, 2)?];
-    assert_eq!(alone.each_ref().map(|it| [it.server, it.address()].map(rack_of)), [[0; 2], [1; 2], [2; 2]]);
+    assert_eq!(
+        alone.each_ref().map(|offer| [offer.server, offer.address()].map(rack_of)),
+        [[0; 2], [1; 2], [2; 2]]
+    );
     site.racks.set_spine(true)?;
     agree(&[&first, &fifth].into_iter().chain(&others).chain(&alone).collect::<Vec<_>>())
 }
@@ -129,7 +132,8 @@ fn a_node_behind_a_firewall_is_named_and_one_witness_does_not_take_it_out_of_ser
     eventually("the report", 3 * TIMEOUT, || site.operator.json("explain m1").ok().filter(is_reported))?;
     let status = String::from_utf8(site.operator.run("status").stdout)?;
     ensure!(status.contains("m1 could not boot others because of a firewall"), "{status}");
-    let is_named = |status: &Value| each(&status["machines"]).any(|it| it["faults"][0] == "blocked");
+    let is_named =
+        |status: &Value| each(&status["machines"]).any(|machine| machine["faults"][0] == "blocked");
     let knowing = machine.wait("it knows of the report", is_named)?;
     assert_eq!(knowing["serves_boot"], true);
     ensure!(nft("flush ruleset")?.success());
@@ -202,8 +206,9 @@ fn on_ports_with_mtu(site: &Site, mtu: &str) -> anyhow::Result<[Machine; 2]> {
         site.boot_on(&host, true)
     });
     let machines = [one?, two?];
-    site.operator
-        .wait("status", |status| each(&status["machines"]).filter(|it| it["configured"] != 0).count() == 2)?;
+    site.operator.wait("status", |status| {
+        each(&status["machines"]).filter(|machine| machine["configured"] != 0).count() == 2
+    })?;
     Ok(machines)
 }
 

@@ -92,8 +92,9 @@ fn a_machine_reads_a_root_larger_than_its_cache_also_after_another_version_is_re
         let config = with_line(operator.config_of(keeper)?, &kernel_cmdline(keeper, ORIGIN)?);
         operator.start_agent(this_program().as_ref(), keeper, &config)?;
     }
-    let has_root =
-        |status: &Value| each(&status["blobs"]).any(|it| it["blob"] == blob && it["held"] == it["size"]);
+    let has_root = |status: &Value| {
+        each(&status["blobs"]).any(|entry| entry["blob"] == blob && entry["held"] == entry["size"])
+    };
     for keeper in &keepers {
         operator.on_machine(keeper).wait("status", has_root)?;
     }
@@ -102,7 +103,9 @@ fn a_machine_reads_a_root_larger_than_its_cache_also_after_another_version_is_re
     read_all(&machine, &mut device, &root)?;
 
     // Nodes keep the root of any machine that is still booting.
-    let runs = |it: &Value| it["name"] == "n1" && it["stage"] == "running" && it["online"] == true;
+    let runs = |machine: &Value| {
+        machine["name"] == "n1" && machine["stage"] == "running" && machine["online"] == true
+    };
     for keeper in &keepers {
         operator.on_machine(keeper).wait("status", |status| each(&status["machines"]).any(runs))?;
     }
@@ -123,7 +126,7 @@ fn a_machine_reads_a_root_larger_than_its_cache_also_after_another_version_is_re
     origin.kill()?;
     read_all(&machine, &mut device, &root)?;
     let status = operator.on_machine(&small).json("status")?;
-    let is_downloaded = each(&status["blobs"]).any(|it| it["blob"] == blob);
+    let is_downloaded = each(&status["blobs"]).any(|entry| entry["blob"] == blob);
     ensure!(status["blobs"].is_array() && !is_downloaded, "the machine downloads its root: {status}");
     Ok(())
 }

@@ -94,11 +94,11 @@ fn a_disk_is_written_in_place_and_other_devices_are_refused() -> anyhow::Result<
         let made = run(user.other("losetup").args(["--find", "--show", name]));
         let device = String::from_utf8(made.stdout)?.trim().to_owned();
         let words = format!("fetch {ticket} -o {device}");
-        let said = if name == "small" { user.refused(&words) } else { user.done(&words) };
+        let messages = if name == "small" { user.refused(&words) } else { user.done(&words) };
         let is_device = std::fs::metadata(&device)?.file_type().is_block_device();
         run(Command::new("losetup").args(["--detach", &device]));
         assert!(is_device, "{device} is still a device");
-        assert_eq!(said?.contains("larger disk"), name == "small");
+        assert_eq!(messages?.contains("larger disk"), name == "small");
     }
     let disk = std::fs::read(user.path("disk"))?;
     let source = std::fs::read(user.path("source"))?;

@@ -122,8 +122,12 @@ impl Laptop {
         // A node that follows the computer to another address names the loss of the old one in between.
         eventually("`status --check` names the cause", TIMEOUT, || {
             let check = self.operator.run("status --check");
-            let said = String::from_utf8(check.stdout)?;
-            ensure!(check.status.code() == Some(3) && said.contains(cause), "{}: {said}", check.status);
+            let messages = String::from_utf8(check.stdout)?;
+            ensure!(
+                check.status.code() == Some(3) && messages.contains(cause),
+                "{}: {messages}",
+                check.status
+            );
             Ok(())
         })?;
         Ok(explained["causes"][0]["remedy"].as_str().context("there is no remedy")?.to_owned())

@@ -233,8 +233,8 @@ fn a_version_without_gpus_stops_at_the_first_machine_that_slurm_refuses() -> any
         cluster.operator.done_json(&format!("rollout start test@2 --dry-run {options} --health true"))?;
     let says = |slurm: &Slurm, command: &str, words: &str| {
         let output = slurm.shell("m01", plan["rollout"][command].as_str().unwrap()).unwrap();
-        let is_said = String::from_utf8_lossy(&output.stdout).contains(words);
-        assert!(is_said && output.status.success() == words.is_empty(), "{command}: {output:?}");
+        let is_printed = String::from_utf8_lossy(&output.stdout).contains(words);
+        assert!(is_printed && output.status.success() == words.is_empty(), "{command}: {output:?}");
     };
 
     cluster.start_rollout(1, options)?;

@@ -58,7 +58,9 @@ impl Team {
         for ((host, program), number) in hosts.iter().zip(programs).zip(11..) {
             machines.push(ann.boot(program, host, number, &release_for(host, ORIGIN)?, false)?);
         }
-        let runs = |it: &&Value| it["version"] == "1" && it["stage"] == "running" && it["online"] == true;
+        let runs = |machine: &&Value| {
+            machine["version"] == "1" && machine["stage"] == "running" && machine["online"] == true
+        };
         ann.wait("status", |status| each(&status["machines"]).filter(runs).count() == programs.len())?;
         Ok(Some(Self { ann, origin, machines, link }))
     }
@@ -70,7 +72,7 @@ impl Team {
     /// Starts the node of `bob`, and waits until it sees all machines.
     fn join(&self, bob: &Operator) -> anyhow::Result<Node> {
         let node = bob.up(&self.link, "bob", 2)?;
-        let is_online = |it: &&Value| it["version"] == "1" && it["online"] == true;
+        let is_online = |machine: &&Value| machine["version"] == "1" && machine["online"] == true;
         bob.wait("status", |status| {
             each(&status["machines"]).filter(is_online).count() == self.machines.len()
         })?;
@@ -118,7 +120,9 @@ fn colleague(from: &Operator, name: &str) -> anyhow::Result<Operator> {
 
 /// Builds the next version of `node`, which differs from all other builds. Returns the id of its release.
 fn build(operator: &Operator) -> anyhow::Result<String> {
-    let ids = || anyhow::Ok(each(&operator.json("image ls")?).map(|it| text(&it["id"])).collect::<Vec<_>>());
+    let ids = || {
+        anyhow::Ok(each(&operator.json("image ls")?).map(|version| text(&version["id"])).collect::<Vec<_>>())
+    };
     let before = ids()?;
     fs::write(operator.path("root/built"), format!("{:?}", std::time::SystemTime::now()))?;
     operator.done(&format!("image build --name node --fast {PARTS}"))?;

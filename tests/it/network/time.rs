@@ -78,7 +78,10 @@ fn servers(directives: &[String]) -> Vec<&str> {
 fn chrony_of(machine: &Machine) -> anyhow::Result<Vec<String>> {
     let mut files = vec![machine.root.join("etc/chrony/chrony.conf")];
     for entry in fs::read_dir(machine.root.join("etc/chrony/sources.d"))? {
-        files.extend(Some(entry?.path()).filter(|path| path.extension().is_some_and(|it| it == "sources")));
+        files.extend(
+            Some(entry?.path())
+                .filter(|path| path.extension().is_some_and(|extension| extension == "sources")),
+        );
     }
     Ok(files.iter().flat_map(|file| directives(&["-f", &file.to_string_lossy()])).collect())
 }
@@ -109,7 +112,7 @@ fn a_hardened_chrony_serves_its_group_and_one_that_does_not_obey_is_reported() -
     site.put("etc/chrony/chrony.conf", &format!("{CHRONY_CONF}port 0\ncmdport 0\n"))?;
     site.build("node")?;
     let units =
-        ["chrony", "chronyd", "chronyd-restricted"].map(|it| site.cluster(&format!("{it}.service.off")));
+        ["chrony", "chronyd", "chronyd-restricted"].map(|unit| site.cluster(&format!("{unit}.service.off")));
     units.iter().try_for_each(|unit| fs::write(unit, ""))?;
     let example = block_with(PAGE, "@time");
     site.configure(&example)?;
@@ -204,7 +207,7 @@ fn a_machine_whose_clock_is_far_from_those_of_the_others_has_a_fault() -> anyhow
     );
     run(machine.host.command("nft").arg(rules));
 
-    let shown = site.explains("t2", |it| it["faults"] == json!(["clock"]))?;
+    let shown = site.explains("t2", |machine| machine["faults"] == json!(["clock"]))?;
     assert_eq!(shown["detail"], "its clock is 3 h ahead of those of most nodes");
     Ok(())
 }

@@ -77,7 +77,10 @@ fn applies(site: &Site, machine: &Machine, other: &str, text: &str) -> anyhow::R
 
 fn status_of(site: &Site, name: &str) -> anyhow::Result<Value> {
     let status = site.operator.json("status")?;
-    each(&status["machines"]).find(|it| it["name"] == name).cloned().with_context(|| status.to_string())
+    each(&status["machines"])
+        .find(|machine| machine["name"] == name)
+        .cloned()
+        .with_context(|| status.to_string())
 }
 
 #[test]
@@ -171,9 +174,9 @@ fn a_member_with_the_hardware_address_of_another_machine_is_not_that_machine() -
     ensure!(site.run("inventory")?.contains("n1 ansible_host=10.77.0.11"));
     let mut steps = site.start_rollout("rollout start node@2")?;
     steps.reach("restarting")?;
-    site.operator.wait("rollout status", |it| it[0]["machines"][0]["state"] == "restarting")?;
+    site.operator.wait("rollout status", |rollouts| rollouts[0]["machines"][0]["state"] == "restarting")?;
     n1.power_off()?;
-    site.explains("n1", |it| it["up"] != true)?;
+    site.explains("n1", |machine| machine["up"] != true)?;
 
     let impostor = site.reset_as(n2, 11)?;
     assert_eq!(impostor.version, "node@2");
@@ -181,7 +184,9 @@ fn a_member_with_the_hardware_address_of_another_machine_is_not_that_machine() -
     // Its state has arrived when the one after it has.
     applies(&site, &impostor, listed, "later")?;
     let generation = site.operator.json("config log")?[0]["generation"].clone();
-    site.operator.wait("status", |it| each(&it["machines"]).any(|it| it["configured"] == generation))?;
+    site.operator.wait("status", |status| {
+        each(&status["machines"]).any(|machine| machine["configured"] == generation)
+    })?;
     let canary = &site.operator.json("rollout status")?[0]["machines"][0];
     let is_down = ["restarting", "starting", "checking"].iter().any(|state| canary["state"] == *state);
     ensure!(canary["name"] == "n1" && is_down, "{canary}");
@@ -199,11 +204,11 @@ fn the_pause_of_a_revoked_member_ends() -> anyhow::Result<()> {
     site.start_rollout("rollout start node@2")?;
     let hold = format!("{} rollout hold", model::paths::PROGRAM);
     eventually("a pause", TIMEOUT, || {
-        n1.shell(&hold).env("HOME", "/").output().ok().filter(|it| it.status.success())
+        n1.shell(&hold).env("HOME", "/").output().ok().filter(|output| output.status.success())
     })?;
-    site.operator.wait("rollout status", |it| it[0]["held_by_member"] == true)?;
+    site.operator.wait("rollout status", |rollouts| rollouts[0]["held_by_member"] == true)?;
     site.run("member revoke n1")?;
-    site.operator.wait("rollout status", |it| it[0]["held_by_member"] != true).map(drop)
+    site.operator.wait("rollout status", |rollouts| rollouts[0]["held_by_member"] != true).map(drop)
 }
 
 #[test]
@@ -220,13 +225,15 @@ fn revoking_a_key_ends_the_membership_of_its_computer_and_names_the_secrets() ->
     let runner = site.link.host("runner", "10.77.0.3/21")?;
     run(&mut ci.command_on(&runner, &format!("restore --peer {ORIGIN}")));
     let _node = ci.up_on(&runner)?;
-    let is_member = |it: &Value| each(&it["members"]).any(|it| it["name"] == "runner" && it["live"] == true);
+    let is_member = |listing: &Value| {
+        each(&listing["members"]).any(|member| member["name"] == "runner" && member["live"] == true)
+    };
     site.operator.wait("member ls", is_member)?;
 
     let revoked = site.operator.json("key revoke ci --yes")?;
     assert_eq!((&revoked["withdrawn"], &revoked["secrets"]), (&json!(["runner"]), &json!(["munge.key"])));
-    ci.wait("status", |it| {
-        it["refused"].is_string() && each(&it["peers"]).all(|it| it["connected"] == false)
+    ci.wait("status", |status| {
+        status["refused"].is_string() && each(&status["peers"]).all(|peer| peer["connected"] == false)
     })?;
     site.write("munge.key", "the new secret")?;
     applies(&site, &machine, &with_secret, "changed")?;

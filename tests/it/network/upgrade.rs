@@ -141,7 +141,9 @@ fn a_program_that_fails_stops_at_the_first_machine_that_gets_it() -> anyhow::Res
     assert_eq!(site.machines["m1"].booted_release().as_ref(), Some(&first["2"]));
     assert_eq!((builds(&site)?, ended(&jobs), site.machines["m1"].boots), (first.clone(), vec!["m1"], 3));
     site.home.run("rollout back --wait")?;
-    assert!(site.home.tell("rollout status").is_err() && site.home.said.contains("there is no rollout"));
+    assert!(
+        site.home.tell("rollout status").is_err() && site.home.last_output.contains("there is no rollout")
+    );
 
     // The canary passes, and the program fails on the next machine before it takes over.
     let command = site.home.start(&format!("upgrade --yes --canary m1 --max-down 3 --program {BROKEN}"))?;
@@ -182,7 +184,11 @@ fn a_program_that_fails_stops_at_the_first_machine_that_gets_it() -> anyhow::Res
     site.power_off(&["m4"])?;
     eventually("the plan names a machine that is down", DEADLINE, || {
         site.home.tell("upgrade --dry-run")?;
-        ensure!(site.home.said.contains("m4 get the new program at their next boot"), "{}", site.home.said);
+        ensure!(
+            site.home.last_output.contains("m4 get the new program at their next boot"),
+            "{}",
+            site.home.last_output
+        );
         Ok(())
     })?;
     Ok(())
@@ -211,17 +217,21 @@ fn from_the_last_release(name: &str, private: bool) -> anyhow::Result<()> {
     let own = PathBuf::from(this_program());
     site.home.install(&own);
     ensure!(
-        site.home.tell("upgrade --yes").is_err() && site.home.said.contains("node upgrade"),
+        site.home.tell("upgrade --yes").is_err() && site.home.last_output.contains("node upgrade"),
         "{}",
-        site.home.said
+        site.home.last_output
     );
     site.home.upgrade_node()?;
     wait_until_running(&site)?;
     site.home.tell("status")?;
-    ensure!(site.home.said.contains("bootfabric upgrade"), "{}", site.home.said);
-    assert_eq!(site.home.said.contains("this fabric is open"), !private, "{}", site.home.said);
+    ensure!(site.home.last_output.contains("bootfabric upgrade"), "{}", site.home.last_output);
+    assert_eq!(site.home.last_output.contains("this fabric is open"), !private, "{}", site.home.last_output);
     let is_refused = site.home.tell("upgrade --yes").is_err();
-    ensure!(is_refused && site.home.said.contains("do not wait for jobs"), "{}", site.home.said);
+    ensure!(
+        is_refused && site.home.last_output.contains("do not wait for jobs"),
+        "{}",
+        site.home.last_output
+    );
     let command = site.home.start("upgrade --yes --json --allow ending-jobs")?;
     let done = json_of(&site.with_reboots(command, |_| own.clone())?);
 
@@ -233,7 +243,7 @@ fn from_the_last_release(name: &str, private: bool) -> anyhow::Result<()> {
         assert_eq!((machine.booted_release().as_ref(), machine.boots), (Some(&new[version]), 2), "{name}");
     }
     site.home.tell("status --check")?;
-    ensure!(!site.home.said.contains("bootfabric upgrade"), "{}", site.home.said);
+    ensure!(!site.home.last_output.contains("bootfabric upgrade"), "{}", site.home.last_output);
     assert_eq!(done["closed"], !private);
     if !private {
         assert_eq!(done["public_secrets"], json!(["/etc/munge/munge.key in the image node"]));
@@ -251,7 +261,7 @@ fn is_closed_and_boots_unattended(site: &mut Site, program: &Path) -> anyhow::Re
         let refusal = site.home.get(&format!("http://{address}/status")).unwrap_err();
         assert!(format!("{refusal:#}").contains("403"), "{refusal:#}");
     }
-    assert!(site.home.tell("rollout back --group @reboot").is_err(), "{}", site.home.said);
+    assert!(site.home.tell("rollout back --group @reboot").is_err(), "{}", site.home.last_output);
     site.home.stop()?;
     site.power_off(&["m1"])?;
     site.machine("m1").next_program = Some(program.to_owned());
@@ -298,7 +308,11 @@ fn a_pinned_machine_is_the_canary_and_a_power_failure_during_its_trial_brings_th
     site.operator_arrives()?;
     site.boot_fast(&["m1", "m2"])?;
     site.home.tell("upgrade --dry-run")?;
-    assert!(site.home.said.contains("unfinished upgrade to another program"), "{}", site.home.said);
+    assert!(
+        site.home.last_output.contains("unfinished upgrade to another program"),
+        "{}",
+        site.home.last_output
+    );
     assert_eq!(site.names(|machine| machine.booted_release().as_ref() == Some(&first["2"])), ["m1", "m2"]);
     // The trial begins again by itself.
     site.machines["m2"].host()?.events().wait_for_name("reset", DEADLINE)?;

@@ -5,7 +5,7 @@ use testkit::operator::Operator;
 use testkit::parts::has;
 
 use crate::commands::power::mock::{self, Mock, PASSWORD, Tls, Vendor};
-use crate::commands::power::{PATIENT, configure, store};
+use crate::commands::power::{LONG_TIMEOUT, configure, store};
 
 #[test]
 fn a_machine_is_cycled_into_its_one_boot_and_a_failure_says_what_remains() -> anyhow::Result<()> {
@@ -20,7 +20,7 @@ fn a_machine_is_cycled_into_its_one_boot_and_a_failure_says_what_remains() -> an
     put_image(&operator.path("home"))?;
     let _node = link.start("origin", 1, &operator.path("home"), &[])?;
     let state = format!("--state={}", link.lab.directory().join("origin.own/state").display());
-    let cycle = |name| format!("boot once local-disk {name} --cycle {PATIENT} {state}");
+    let cycle = |name| format!("boot once local-disk {name} --cycle {LONG_TIMEOUT} {state}");
 
     has(&operator.printed(&cycle("n1"))?, &["is local-disk", "n1: switched off and on"]);
     assert_eq!(mocks[0].state().did, ["off", "on:pxe"]);

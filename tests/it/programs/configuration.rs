@@ -44,8 +44,8 @@ fn unknown_machines_get_no_private_key() {
             operator.write("cluster/entry.toml", &entry);
         }
         for command in [CHECK, SET] {
-            let said = default.refused(command).unwrap();
-            assert!(said.contains(name) && !said.contains(key.lines().nth(1).unwrap()), "{said}");
+            let messages = default.refused(command).unwrap();
+            assert!(messages.contains(name) && !messages.contains(key.lines().nth(1).unwrap()), "{messages}");
         }
         let allowed = default.run(&format!("{CHECK} --allow-private-keys"));
         assert_eq!(
@@ -78,13 +78,14 @@ fn ssh_keys_pass_if_openssh_reads_them() {
     lines.push("~/.ssh/id_ed25519.pub".to_owned());
     let users = lines.iter().enumerate().map(|(n, line)| format!("all.users.u{n}.ssh-keys = '{line}'\n"));
     operator.write("cluster/cluster.toml", users.collect::<String>());
-    let said: serde_json::Value =
+    let messages: serde_json::Value =
         serde_json::from_slice(&operator.run(&format!("{CHECK} --json")).stdout).unwrap();
     for (n, line) in lines.iter().enumerate() {
         operator.write("authorized_keys", format!("{line}\n"));
         let theirs = operator.tool("ssh-keygen").args(["-l", "-f", "authorized_keys"]).output().unwrap();
-        let is_refused = said["problems"].as_array().unwrap().iter().any(|problem| problem["line"] == n + 1);
-        assert_eq!(is_refused, !theirs.status.success(), "{line}\n{said:#}");
+        let is_refused =
+            messages["problems"].as_array().unwrap().iter().any(|problem| problem["line"] == n + 1);
+        assert_eq!(is_refused, !theirs.status.success(), "{line}\n{messages:#}");
     }
 }
 

@@ -41,13 +41,13 @@ fn check_entries<'a>(
     operator.write("cluster/cluster.toml", format!("[all]\n{}\n", entries.join("\n")));
     let output = operator.run(&format!("{CHECK} --json"));
     let json: Value = serde_json::from_slice(&output.stdout).unwrap();
-    let said = String::from_utf8_lossy(&output.stderr);
+    let messages = String::from_utf8_lossy(&output.stderr);
     let problems = json["problems"].as_array().cloned().unwrap_or_default();
     assert_eq!(output.status.success(), problems.is_empty());
-    assert!(problems.iter().all(|problem| problem["line"] != 1), "{said}");
+    assert!(problems.iter().all(|problem| problem["line"] != 1), "{messages}");
     let of_line = |line: usize| {
         let problems = problems.iter().filter(|problem| problem["line"] == line);
-        let notes = said.lines().filter(|note| note.starts_with(&format!("note: cluster.toml:{line}: ")));
+        let notes = messages.lines().filter(|note| note.starts_with(&format!("note: cluster.toml:{line}: ")));
         (problems.map(|problem| problem["why"].as_str().unwrap()).collect(), notes.collect())
     };
     (2..entries.len() + 2).map(of_line).collect()
@@ -161,9 +161,9 @@ fn containers_of_the_image_that_stay_on_the_root_get_a_note() {
     std::fs::remove_file(root.join("sbin/init")).unwrap();
     build(&operator, &root, &assets().kernel().unwrap(), "");
     operator.write("cluster/cluster.toml", "[all]\nimage = 'os'\n");
-    let said = String::from_utf8(operator.run(CHECK).stderr).unwrap();
-    has(&said, &["/var/lib/docker stays on the root"]);
-    assert!(!said.contains("containerd"), "{said}");
+    let messages = String::from_utf8(operator.run(CHECK).stderr).unwrap();
+    has(&messages, &["/var/lib/docker stays on the root"]);
+    assert!(!messages.contains("containerd"), "{messages}");
 }
 
 #[test]

@@ -8,7 +8,7 @@ use testkit::operator::Operator;
 use testkit::parts::has;
 use testkit::{TIMEOUT, eventually};
 
-use crate::commands::power::{PATIENT, partly, store};
+use crate::commands::power::{LONG_TIMEOUT, partly, store};
 
 const CHASSIS: &str = r#"case "$1 $2" in
 "get power") echo "power:$(cat power)" ;;
@@ -19,9 +19,9 @@ esac
 "#;
 
 /// A process that ends with the test.
-struct Owned(Child);
+struct ChildGuard(Child);
 
-impl Drop for Owned {
+impl Drop for ChildGuard {
     fn drop(&mut self) {
         let _ = self.0.kill();
         let _ = self.0.wait();
@@ -49,7 +49,7 @@ fn an_ipmi_bmc_switches_its_machine_and_shows_its_console() {
     }
     let started =
         operator.tool("ipmi_sim").args(["-n", "-c", "lan", "-f", "controller", "-s", "sim"]).spawn();
-    let _simulator = Owned(started.expect("ipmi_sim: run tests/setup.sh test"));
+    let _simulator = ChildGuard(started.expect("ipmi_sim: run tests/setup.sh test"));
     let (mut serial, _) = eventually("ipmi_sim starts", TIMEOUT, || serial.accept().ok()).unwrap();
     serial.set_read_timeout(Some(TIMEOUT)).unwrap();
     let hung = UdpSocket::bind("127.0.0.1:0").unwrap();
@@ -62,25 +62,28 @@ fn an_ipmi_bmc_switches_its_machine_and_shows_its_console() {
     operator.done("config set --yes cluster.toml").unwrap();
 
     store(&operator, "all", "wrong");
-    has(&partly(&operator.run(&format!("power on n1 {PATIENT}"))), &["n1: FAILED: wrong user or password"]);
-    has(&operator.refused(&format!("console n1 {PATIENT}")).unwrap(), &["n1: wrong user or password"]);
+    has(
+        &partly(&operator.run(&format!("power on n1 {LONG_TIMEOUT}"))),
+        &["n1: FAILED: wrong user or password"],
+    );
+    has(&operator.refused(&format!("console n1 {LONG_TIMEOUT}")).unwrap(), &["n1: wrong user or password"]);
     store(&operator, "all", "s3cret");
     has(&partly(&operator.run("power status hung --timeout=1")), &["the BMC does not answer"]);
     // At first the BMC ignores the boot device.
     operator.write("boot", "default");
-    has(&partly(&operator.run(&format!("power on n1 --network-boot {PATIENT}"))), &["does not set it"]);
+    has(&partly(&operator.run(&format!("power on n1 --network-boot {LONG_TIMEOUT}"))), &["does not set it"]);
     operator.write("boot", "pxe");
     assert_eq!(
-        operator.printed(&format!("power on n1 --network-boot {PATIENT}")).unwrap(),
+        operator.printed(&format!("power on n1 --network-boot {LONG_TIMEOUT}")).unwrap(),
         "n1: switched on\n"
     );
-    assert_eq!(operator.printed(&format!("power on n1 {PATIENT}")).unwrap(), "n1: already on\n");
+    assert_eq!(operator.printed(&format!("power on n1 {LONG_TIMEOUT}")).unwrap(), "n1: already on\n");
     assert_eq!(operator.read("did"), "boot pxe\nboot pxe\npower 1\n");
 
-    let mut command = operator.command(&format!("console n1 {PATIENT}"));
+    let mut command = operator.command(&format!("console n1 {LONG_TIMEOUT}"));
     command.stdin(Stdio::piped());
     let mut console =
-        Owned(command.stdout(std::fs::File::create(operator.path("shown")).unwrap()).spawn().unwrap());
+        ChildGuard(command.stdout(std::fs::File::create(operator.path("shown")).unwrap()).spawn().unwrap());
     let mut keys = console.0.stdin.take().unwrap();
     keys.write_all(b"~.ls\n").unwrap();
     let mut typed = [0; 5];
@@ -89,7 +92,7 @@ fn an_ipmi_bmc_switches_its_machine_and_shows_its_console() {
     serial.write_all(b"login: ").unwrap();
     let is_shown = || operator.read("shown").contains("login: ").then_some(());
     eventually("the console shows the machine's text", TIMEOUT, is_shown).unwrap();
-    has(&operator.refused(&format!("console n1 {PATIENT}")).unwrap(), &["another session", "--force"]);
+    has(&operator.refused(&format!("console n1 {LONG_TIMEOUT}")).unwrap(), &["another session", "--force"]);
     keys.write_all(b"\x1d").unwrap();
     assert!(console.0.wait().unwrap().success());
 }

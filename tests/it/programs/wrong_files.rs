@@ -28,12 +28,12 @@ fn an_image_gets_no_key_and_no_loader_for_other_firmware() {
     ] {
         has(&operator.refused(&format!("{build} --loader {loader}")).unwrap(), &[why]);
     }
-    let said = warnings(
+    let messages = warnings(
         &operator,
         &format!("{build} --loader a.efi=/usr/lib/ipxe/undionly.kpxe --loader b.efi={IPXE}"),
     );
-    has(&said, &["is not bootfabric", "cannot start it as a.efi"]);
-    assert!(!said.contains("b.efi"), "{said}");
+    has(&messages, &["is not bootfabric", "cannot start it as a.efi"]);
+    assert!(!messages.contains("b.efi"), "{messages}");
 
     operator.write("root/srv/fabric/keys/root.key", fs::read(operator.path(ROOT_KEY)).unwrap());
     has(&operator.refused(build).unwrap(), &["/srv/fabric/keys/root.key", "could sign"]);

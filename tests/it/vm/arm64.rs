@@ -86,8 +86,9 @@ impl Site {
         eventually("both roots", LONG, || {
             let status = self.lab(&format!("exec {machine} -- bootfabric status --json")).ok()?;
             let status: Value = serde_json::from_str(&status).ok()?;
-            let holds =
-                |size: &Value| each(&status["blobs"]).any(|it| it["size"] == *size && it["held"] == *size);
+            let holds = |size: &Value| {
+                each(&status["blobs"]).any(|blob| blob["size"] == *size && blob["held"] == *size)
+            };
             each(&versions).all(|version| holds(&version["release"]["root"]["size"])).then_some(())
         })
     }
@@ -210,7 +211,10 @@ fn a_tpm_or_a_variable_keeps_the_identity_across_a_power_failure() -> anyhow::Re
         site.lab(&format!("power off {name}"))?;
         site.boot(name)?;
         let all: Value = serde_json::from_str(&site.lab("exec origin -- bootfabric member ls --json")?)?;
-        assert!(each(&all["members"]).any(|it| it["name"] == name && it["source"] == name), "{all}");
+        assert!(
+            each(&all["members"]).any(|member| member["name"] == name && member["source"] == name),
+            "{all}"
+        );
         site.lab(&format!("power off {name}"))?;
     }
     Ok(())

@@ -43,7 +43,7 @@ units.crno = "enabled"
 users.bob.uid = 1
 "#;
 
-/// The same without the user, with another unit.
+/// The configuration that replaces [`FIRST`]: without the user, with another unit.
 pub(super) const SECOND: &str = r#"
 strangers = "yes"
 [all]

@@ -116,7 +116,7 @@ impl Upgraded {
                 .ok()?
                 .machines
                 .iter()
-                .find(|it| it.online && it.stage == "running" && !it.image.is_empty())
+                .find(|machine| machine.online && machine.stage == "running" && !machine.image.is_empty())
                 .map(drop)
         };
         eventually("the machine in the status", BOOT_DEADLINE, is_known)?;
@@ -131,8 +131,9 @@ impl Upgraded {
             let output = self.bench.origin.command(&["rollout", "status", "--json"]).output().ok()?;
             serde_json::from_slice::<serde_json::Value>(&output.stdout).ok()
         };
-        let found =
-            eventually(state, BOOT_DEADLINE, || status().filter(|it| it[0]["machines"][0]["state"] == state));
+        let found = eventually(state, BOOT_DEADLINE, || {
+            status().filter(|rollouts| rollouts[0]["machines"][0]["state"] == state)
+        });
         found.with_context(|| format!("{:?} {}", status(), self.machine.machine.describe()))?;
         if state == "healthy" {
             let chosen =
@@ -203,52 +204,53 @@ fn an_installed_machine_takes_six_rollouts_and_starts_alone_after_each() -> anyh
     make_disk(&disk)?;
     let machine = cluster.power_on_as(&cluster.spec("a").mac(A).disk(&disk).reboots())?;
     runs_from_disk(&machine, RootKind::Busybox)?;
-    let mut it = Upgraded { bench: Debian { cluster, origin }, disk, machine, cuts: 0 };
+    let mut upgraded = Upgraded { bench: Debian { cluster, origin }, disk, machine, cuts: 0 };
 
     for (version, options, state, starts) in
         [(3, &[][..], "healthy", 3), (4, FIRMWARE, "healthy", 4), (5, FIRMWARE, "returned", 4)]
     {
-        it.roll_out(version, options)?;
-        it.reaches(state)?;
-        let has_panicked = it.machine.machine.console().contains("Kernel panic");
-        ensure!(has_panicked == (version == 5), "version {version}: {}", it.machine.machine.describe());
-        it.starts_alone(starts)?;
+        upgraded.roll_out(version, options)?;
+        upgraded.reaches(state)?;
+        let has_panicked = upgraded.machine.machine.console().contains("Kernel panic");
+        ensure!(has_panicked == (version == 5), "version {version}: {}", upgraded.machine.machine.describe());
+        upgraded.starts_alone(starts)?;
     }
 
     // The power fails during the trial.
-    it.roll_out(6, &["--restart", "firmware", "--health", "false"])?;
-    it.reaches("checking")?;
-    it.starts_alone(4)?;
-    it.reaches("returned")?;
+    upgraded.roll_out(6, &["--restart", "firmware", "--health", "false"])?;
+    upgraded.reaches("checking")?;
+    upgraded.starts_alone(4)?;
+    upgraded.reaches("returned")?;
 
     // It fails while the disk is written.
     std::thread::scope(|scope| {
-        let start = scope.spawn(|| it.roll_out(7, &[]));
-        eventually("the spare slot to be written", BOOT_DEADLINE, || (!it.has_spare()).then_some(()))?;
-        it.machine.machine.kill()?;
+        let start = scope.spawn(|| upgraded.roll_out(7, &[]));
+        eventually("the spare slot to be written", BOOT_DEADLINE, || (!upgraded.has_spare()).then_some(()))?;
+        upgraded.machine.machine.kill()?;
         start.join().unwrap()
     })?;
-    ensure!(!it.has_spare(), "the power was cut too late");
-    it.starts_alone(4)?;
-    it.reaches("healthy")?;
-    it.starts_alone(7)?;
+    ensure!(!upgraded.has_spare(), "the power was cut too late");
+    upgraded.starts_alone(4)?;
+    upgraded.reaches("healthy")?;
+    upgraded.starts_alone(7)?;
 
     // The machine is off during the rollout, and then boots from the network.
-    it.machine.machine.kill()?;
-    let origin = &it.bench.origin;
+    upgraded.machine.machine.kill()?;
+    let origin = &upgraded.bench.origin;
     eventually("the machine to be off", BOOT_DEADLINE, || {
-        origin.status().ok().filter(|it| it.peers.is_empty())
+        origin.status().ok().filter(|status| status.peers.is_empty())
     })?;
     origin.operate(&["rollout", "start", "busybox@8", "--yes", "--all-off"])?;
-    it.machine = it.bench.cluster.power_on_as(&origin.direct("late", 9, "")?.disk(&it.disk))?;
-    runs_from_disk(&it.machine, RootKind::Busybox)?;
-    let Event::ReleaseVerified { release, .. } = it.machine.wait_for("release-verified")? else {
+    upgraded.machine =
+        upgraded.bench.cluster.power_on_as(&origin.direct("late", 9, "")?.disk(&upgraded.disk))?;
+    runs_from_disk(&upgraded.machine, RootKind::Busybox)?;
+    let Event::ReleaseVerified { release, .. } = upgraded.machine.wait_for("release-verified")? else {
         anyhow::bail!("another event");
     };
     let is_chosen =
         |event: &netlab::Event| event.is("disk-versions") && event.text("chosen") == Some(&release);
-    it.machine.events().wait_for("the end of its probation", BOOT_DEADLINE, is_chosen)?;
-    it.starts_alone(8)
+    upgraded.machine.events().wait_for("the end of its probation", BOOT_DEADLINE, is_chosen)?;
+    upgraded.starts_alone(8)
 }
 
 /// The machine streams the image to the disk, so the image may be larger than memory. After a power cut during the

@@ -193,5 +193,5 @@ fn fails_to_install(machine: &MachineNode) -> anyhow::Result<()> {
 fn begins_with(disk: &Path, byte: u8, length: usize) -> anyhow::Result<bool> {
     let mut head = vec![0; length];
     File::open(disk)?.read_exact(&mut head)?;
-    Ok(head.iter().all(|it| *it == byte))
+    Ok(head.iter().all(|found| *found == byte))
 }

@@ -109,8 +109,8 @@ fn the_recipe_of_the_readme_boots_on_real_hardware_with_a_dkms_driver() {
     done(&user.run(&["init", "--fabric", "fabric"]));
     let built = user.with_ids(&["image", "build", "base.toml", "--fast", "--fabric", "fabric"]);
     done(&built);
-    let said = String::from_utf8(built.stderr).unwrap();
-    assert!(!said.contains("secrets") && !said.contains("DKMS"), "{said}");
+    let messages = String::from_utf8(built.stderr).unwrap();
+    assert!(!messages.contains("secrets") && !messages.contains("DKMS"), "{messages}");
 
     done(&user.run(&[
         "image",

@@ -63,7 +63,8 @@ impl Site {
         eventually(&format!("{address} with online = {is_online}"), STEP_DEADLINE, || {
             let (_, body) = get(&self.origin.host, node, "/fleet.json").ok()?;
             let status: Value = serde_json::from_slice(&body).ok()?;
-            let machine = each(&status["machines"]).find(|it| it["address"] == address.to_string())?;
+            let machine =
+                each(&status["machines"]).find(|machine| machine["address"] == address.to_string())?;
             ((machine["online"] == true) == is_online).then_some(())
         })?;
         Ok(())
@@ -174,8 +175,10 @@ fn each_machine_gets_the_shim_of_its_own_image() -> anyhow::Result<()> {
         serde_json::from_slice::<Value>(&page.1).ok()
     };
     eventually("a foreign machine without an order", STEP_DEADLINE, || {
-        shown()
-            .filter(|it| it["machine"]["state"] == "foreign" && it["machine"]["next_boot"] != "installer@1")
+        shown().filter(|explanation| {
+            explanation["machine"]["state"] == "foreign"
+                && explanation["machine"]["next_boot"] != "installer@1"
+        })
     })
     .with_context(|| format!("{:?}", shown()))?;
     Ok(())
@@ -195,7 +198,7 @@ fn grub_takes_the_first_stage_from_the_next_node() -> anyhow::Result<()> {
     let text = eventually("the configuration", STEP_DEADLINE, || {
         String::from_utf8(get(&asker, address, "/grub/grub.cfg").ok()?.1)
             .ok()
-            .filter(|it| it.contains("linux"))
+            .filter(|text| text.contains("linux"))
     })?;
     let path = text.split(['(', ')', ' ']).find(|word| word.ends_with("/kernel")).context("no kernel")?;
     let copy = site.path(&format!("partial{path}"));

@@ -87,7 +87,9 @@ impl Site {
             )
             .ok()
         };
-        let is_right = |it: &Value| it["machine"]["state"] == "foreign" && it["machine"]["image"] == image;
+        let is_right = |explanation: &Value| {
+            explanation["machine"]["state"] == "foreign" && explanation["machine"]["image"] == image
+        };
         eventually(image, STEP_DEADLINE, || now().filter(is_right))
             .with_context(|| format!("{:?}", now()))
             .map(drop)
@@ -151,7 +153,8 @@ fn both_firmwares_start_the_local_disk_a_script_and_two_initrds() -> anyhow::Res
         // The lab puts disks before the network.
         machine.console().wait_for("on the local disk", BOOT_DEADLINE)?;
         let devices = machine.monitor("qom-list", &json!({ "path": "/machine/peripheral-anon" }))?;
-        let disk = each(&devices).find(|it| it["type"] == "child<virtio-blk-pci>").context("no disk")?;
+        let disk =
+            each(&devices).find(|device| device["type"] == "child<virtio-blk-pci>").context("no disk")?;
         let path = format!("/machine/peripheral-anon/{}", disk["name"].as_str().unwrap());
         machine.monitor("qom-set", &json!({ "path": path, "property": "bootindex", "value": 9 }))?;
         machine.monitor("system_reset", &json!({}))?;

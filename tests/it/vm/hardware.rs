@@ -45,23 +45,32 @@ fn the_inventory_agrees_with_the_arguments_of_qemu() -> anyhow::Result<()> {
     let shown = origin.operate(&["hardware"])?;
     println!("{shown}");
     let all = all?;
-    let it = &all[0]["hardware"];
+    let hardware = &all[0]["hardware"];
     let column = |list: &Value, field: &str| each(list).map(|entry| entry[field].clone()).collect::<Value>();
     let mac = spec.mac.context("no address")?.to_string();
     for (found, expected) in [
-        (json!([it["vendor"], it["uuid"], it["bmc"], it["bmc_problem"]]), json!(["QEMU", UUID, null, ""])),
-        (json!([it["firmware_type"], it["secure_boot"], it["tpm"]]), json!(["BIOS", "", ""])),
-        (json!([it["processors"]["cores"], it["processors"]["threads"]]), json!([2, 2])),
-        (column(&it["memory"]["modules"], "size"), json!([768 << 20])),
-        (column(&it["disks"], "serial"), json!(["N-0001", "V-0002"])),
-        (column(&it["disks"], "size"), json!([64 << 20, 32 << 20])),
-        (column(&it["disks"], "controller"), json!(["0000:00:08.0", "0000:00:09.0"])),
-        (column(&it["ports"], "mac"), json!([mac, mac.replace(":d1:", ":d0:")])),
-        (column(&it["ports"], "switch_port"), json!(["1/0/7", ""])),
-        (column(&it["cards"], "kind"), json!(["network", "storage", "storage", "network", "storage"])),
-        (json!([it["ports"][1]["card"], it["cards"][3]["id"]]), json!(["0000:00:11.0", "1af4:1000"])),
+        (
+            json!([hardware["vendor"], hardware["uuid"], hardware["bmc"], hardware["bmc_problem"]]),
+            json!(["QEMU", UUID, null, ""]),
+        ),
+        (
+            json!([hardware["firmware_type"], hardware["secure_boot"], hardware["tpm"]]),
+            json!(["BIOS", "", ""]),
+        ),
+        (json!([hardware["processors"]["cores"], hardware["processors"]["threads"]]), json!([2, 2])),
+        (column(&hardware["memory"]["modules"], "size"), json!([768 << 20])),
+        (column(&hardware["disks"], "serial"), json!(["N-0001", "V-0002"])),
+        (column(&hardware["disks"], "size"), json!([64 << 20, 32 << 20])),
+        (column(&hardware["disks"], "controller"), json!(["0000:00:08.0", "0000:00:09.0"])),
+        (column(&hardware["ports"], "mac"), json!([mac, mac.replace(":d1:", ":d0:")])),
+        (column(&hardware["ports"], "switch_port"), json!(["1/0/7", ""])),
+        (column(&hardware["cards"], "kind"), json!(["network", "storage", "storage", "network", "storage"])),
+        (
+            json!([hardware["ports"][1]["card"], hardware["cards"][3]["id"]]),
+            json!(["0000:00:11.0", "1af4:1000"]),
+        ),
     ] {
-        ensure!(found == expected, "{found} is not {expected} in {it}");
+        ensure!(found == expected, "{found} is not {expected} in {hardware}");
     }
     ensure!(shown.contains("Q35") && shown.contains("\n  firmware "), "{shown}");
     Ok(())

@@ -55,7 +55,7 @@ fn a_wrong_clock_a_failed_check_and_a_kernel_panic_are_explained() -> anyhow::Re
     machine.booted(RootKind::Debian)?;
     lab.sound(&machine)?;
     let mac = lab.ssh(&machine, "cat /sys/class/net/e*/address")?;
-    let has_faults = |faults: Value| move |it: &Value| it["machine"]["faults"] == faults;
+    let has_faults = |faults: Value| move |explanation: &Value| explanation["machine"]["faults"] == faults;
     ensure!(explained(&lab, &mac, "it is healthy", has_faults(Value::Null))?["log"].is_null());
 
     lab.ssh(&machine, "date -s '+3 hours 10 minutes'")?;
@@ -66,7 +66,7 @@ fn a_wrong_clock_a_failed_check_and_a_kernel_panic_are_explained() -> anyhow::Re
     ensure!(found["machine"]["detail"] == "10-test: 0::/system.slice/bootfabric-health.service", "{found}");
 
     panic(&lab, &machine)?;
-    let found = explained(&lab, &mac, "it has crashed", |it| it["log"]["crash"] == true)?;
+    let found = explained(&lab, &mac, "it has crashed", |explanation| explanation["log"]["crash"] == true)?;
     let age = found["now"].as_i64().zip(found["log"]["at"].as_i64()).map(|(now, at)| now - at);
     ensure!(
         age.is_some_and(|age| (0..=lab.cluster.lab().elapsed().as_secs().cast_signed()).contains(&age)),

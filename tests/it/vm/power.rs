@@ -117,7 +117,7 @@ fn bmcs_name_and_boot_machines_and_slurm_switches_an_idle_one_off() {
     let operator = Operator::with_fabric("");
     let assets = Assets::find(Path::new(this_program())).unwrap();
     let [root, kernel] =
-        [assets.root(RootKind::Busybox), assets.kernel()].map(|it| it.unwrap().display().to_string());
+        [assets.root(RootKind::Busybox), assets.kernel()].map(|path| path.unwrap().display().to_string());
     let parts = ["--kernel", &kernel, "--modules", "virtio", "--no-root-modules", "--fast"];
     testkit::parts::run(operator.command("image build --name small").arg(&root).args(parts));
     let (steps, plugins) = installed("slurmstepd").unwrap();

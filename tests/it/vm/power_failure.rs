@@ -46,7 +46,8 @@ fn machines_wait_for_kea_when_an_installed_one_starts_first() -> anyhow::Result<
     installed.booted(cluster.root())?;
     installed.started()?;
     let bare = cluster.power_on("b", Some(BARE))?;
-    let has_boot_offer = || cluster.capture().trace().ok()?.dhcp_of(BARE).find(|it| it.op == 2).map(drop);
+    let has_boot_offer =
+        || cluster.capture().trace().ok()?.dhcp_of(BARE).find(|message| message.op == 2).map(drop);
     eventually("the installed machine offers a boot file", BOOT_DEADLINE, has_boot_offer)?;
 
     let subnet = json!({
@@ -68,13 +69,15 @@ fn machines_wait_for_kea_when_an_installed_one_starts_first() -> anyhow::Result<
 
     bare.booted(cluster.root())?;
     for (machine, address) in [(&installed, "10.77.0.11"), (&bare, "10.77.2.1")] {
-        let is_of_site = |it: &netlab::Event| it.is("leased") && it.text("address") == Some(address);
+        let is_of_site = |event: &netlab::Event| event.is("leased") && event.text("address") == Some(address);
         machine.events().wait_for("a lease of Kea", BOOT_DEADLINE, is_of_site)?;
         let ping = ["ping", "-c", "1", "-W", "1", "-I", OUTSIDE, address];
         let answers = || router.command("busybox").args(ping).output().ok()?.status.success().then_some(());
         eventually("an answer through the site's router", BOOT_DEADLINE, answers)?;
     }
-    for reply in cluster.capture().trace()?.dhcp.iter().filter(|it| it.op == 2 && !is_probe(it)) {
+    for reply in
+        cluster.capture().trace()?.dhcp.iter().filter(|message| message.op == 2 && !is_probe(message))
+    {
         let is_of_site = reply.server_id().is_some_and(|server| PAIR.contains(&server));
         ensure!(is_of_site || reply.yiaddr.is_unspecified(), "a node has sent {reply:?}");
     }

@@ -259,7 +259,7 @@ fn a_machine_that_cannot_enrol_says_why_and_a_bios_machine_boots_as_before() -> 
     let name: Vec<u8> = "SecureBootEnable\0".encode_utf16().flat_map(u16::to_le_bytes).collect();
     let switched_off = site.enrolled()?;
     let mut store = fs::read(&switched_off.variables)?;
-    let at = store.windows(name.len()).position(|it| it == name).context("no switch")?;
+    let at = store.windows(name.len()).position(|window| window == name).context("no switch")?;
     store[at + name.len()] = 0;
     fs::write(&switched_off.variables, store)?;
     let uefi = site.power_on("n1", 1, switched_off, &Hardware::default())?;
@@ -283,7 +283,7 @@ fn nothing_runs_that_a_hostile_host_offers() -> anyhow::Result<()> {
     site.add_version("lab.new=1")?;
     site.origin.operate(&["image", "release", "busybox"])?;
     let [revoked, old, current] =
-        ["busybox@2", "busybox@3", "busybox@4"].map(|it| site.part(it, "signed.efi"));
+        ["busybox@2", "busybox@3", "busybox@4"].map(|version| site.part(version, "signed.efi"));
     let revoked = revoked?;
     let old = old?;
     let current = current?;

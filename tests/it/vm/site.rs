@@ -25,9 +25,9 @@ const FROM_LEASE: &str = "set -x; ip -4 address; ip route; cat /etc/resolv.conf;
     grep '^nameserver 172.20.0.253' /etc/resolv.conf && grep '^search.* campus.example' /etc/resolv.conf";
 
 /// A directory with a lab, which ends when this is dropped.
-struct Evening(TempDir);
+struct SiteLab(TempDir);
 
-impl Evening {
+impl SiteLab {
     fn command(&self, words: &[&str]) -> Command {
         let mut command = Command::new(this_program());
         command.arg("lab").args(words).current_dir(self.0.path()).env("TMPDIR", self.0.path());
@@ -64,7 +64,7 @@ impl Evening {
             eprintln!(
                 "--- lab {}\n{}",
                 words.join(" "),
-                self.read(words).unwrap_or_else(|it| it.to_string())
+                self.read(words).unwrap_or_else(|error| error.to_string())
             );
         }
         let server = self.read(&["console", "site-server"]).unwrap_or_default();
@@ -74,7 +74,7 @@ impl Evening {
     }
 }
 
-impl Drop for Evening {
+impl Drop for SiteLab {
     fn drop(&mut self) {
         // The lab may not have started.
         let _ = self.command(&["destroy"]).output();
@@ -94,7 +94,7 @@ fn machines_without_a_serial_console_boot_renew_and_roll_out_in_a_site() -> anyh
         assets.kernel()?.display()
     );
     ensure!(LAB.contains(RECIPE), "the guide's lab has another image");
-    let evening = Evening(tempfile::tempdir_in("/tmp")?);
+    let evening = SiteLab(tempfile::tempdir_in("/tmp")?);
     fs::write(evening.0.path().join("site.toml"), LAB.replace(RECIPE, &image) + ODD)?;
     fs::write(evening.0.path().join("site.steps"), STEPS)?;
     evening.run(&["validate", "site.toml", "site.steps"])?;
@@ -113,7 +113,7 @@ fn machines_without_a_serial_console_boot_renew_and_roll_out_in_a_site() -> anyh
     }
     results.push(guide);
     let errors: Vec<String> =
-        results.into_iter().filter_map(Result::err).map(|it| format!("{it:#}")).collect();
+        results.into_iter().filter_map(Result::err).map(|error| format!("{error:#}")).collect();
     if !errors.is_empty() {
         evening.describe();
     }
@@ -122,7 +122,7 @@ fn machines_without_a_serial_console_boot_renew_and_roll_out_in_a_site() -> anyh
 }
 
 /// Checks that the failure and its remedy are on the screen at the same time, without scrolling.
-fn odd_machine_shows_its_failure(evening: &Evening) -> anyhow::Result<()> {
+fn odd_machine_shows_its_failure(evening: &SiteLab) -> anyhow::Result<()> {
     evening.run(&["power", "on", "odd"])?;
     let screen = evening.read(&["screen", "odd", "--until", "what to do:", "--within", "6m"]);
     evening.run(&["power", "off", "odd"])?;
@@ -137,7 +137,7 @@ fn odd_machine_shows_its_failure(evening: &Evening) -> anyhow::Result<()> {
 }
 
 /// Checks the screen of a machine that the rollout has rebooted.
-fn screen_shows_the_phases(evening: &Evening, machine: &str) -> anyhow::Result<()> {
+fn screen_shows_the_phases(evening: &SiteLab, machine: &str) -> anyhow::Result<()> {
     let screen = evening.read(&["screen", machine, "--scrollback"])?;
     for phase in ["link", "address", "release", "root"] {
         ensure!(
@@ -149,7 +149,7 @@ fn screen_shows_the_phases(evening: &Evening, machine: &str) -> anyhow::Result<(
 }
 
 /// Checks that the site's verdict rests on observations.
-fn site_has_seen_renewals(evening: &Evening) -> anyhow::Result<()> {
+fn site_has_seen_renewals(evening: &SiteLab) -> anyhow::Result<()> {
     let report: Value = serde_json::from_str(&evening.read(&["site", "--json"])?)?;
     let has_renewed = |machine: &&Value| machine["kept"] == true && machine["renewals"].as_u64() >= Some(3);
     let renewed = report["machines"].as_array().into_iter().flatten().filter(has_renewed).count();

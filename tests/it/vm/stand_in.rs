@@ -164,7 +164,9 @@ impl StandIn {
 
     /// Checks that a machine copes with each difference.
     pub(super) fn check(self, bench: &Debian, machine: &MachineNode) -> anyhow::Result<()> {
-        for Difference { what, source, check, .. } in self.differences().filter(|it| !it.check.is_empty()) {
+        for Difference { what, source, check, .. } in
+            self.differences().filter(|difference| !difference.check.is_empty())
+        {
             bench.ssh(machine, check).with_context(|| format!("{what} ({source})"))?;
         }
         Ok(())

@@ -53,7 +53,10 @@ pub(super) fn gains_nothing(bench: &Debian, machine: &MachineNode) -> anyhow::Re
     ensure!(metrics.contains("bootfabric_") && !metrics.contains("forged"), "{metrics}");
     let status: Value = serde_json::from_slice(&bench.origin.ask(&["status", "--json"]).output()?.stdout)?;
     let mut machines = status["machines"].as_array().into_iter().flatten();
-    ensure!(machines.any(|it| it["address"] == own.to_string() && it["stage"] == "running"), "{status}");
+    ensure!(
+        machines.any(|machine| machine["address"] == own.to_string() && machine["stage"] == "running"),
+        "{status}"
+    );
 
     run(&format!(
         "user 'ln -s /etc/trap /srv/app/conf; touch /var/tmp/token'

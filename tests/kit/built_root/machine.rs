@@ -63,7 +63,7 @@ impl Site {
         self.boot_on(host, address)
     }
 
-    /// The same for a host that is [plugged in](Self::plug) already.
+    /// Boots a host that is [plugged in](Self::plug) already, and waits until it is configured.
     pub fn boot_on(&self, host: Host, address: Ipv4Addr) -> anyhow::Result<Machine> {
         let name = &host.name().to_owned();
         let node = NodeKey::load_or_create(&self.key_of(&host))?.node_id();
@@ -71,7 +71,7 @@ impl Site {
             self.run(&format!("member admit {node} --name {name}"))?;
         }
         let machine = self.start(host, address)?;
-        self.explains(name, |it| it["up"] == true && it["state"] != "booting")?;
+        self.explains(name, |machine| machine["up"] == true && machine["state"] != "booting")?;
         Ok(machine)
     }
 
@@ -94,12 +94,12 @@ impl Site {
     pub fn reset(&self, machine: Machine) -> anyhow::Result<Machine> {
         let Machine { host, address, agent, .. } = machine;
         agent.kill()?;
-        self.explains(host.name(), |it| it["up"] != true)?;
+        self.explains(host.name(), |machine| machine["up"] != true)?;
         self.start(host, address)
     }
 
     /// Starts the machine at 10.77.0.`number` with a key that nobody has admitted, and waits until it is configured.
-    pub fn boot_stranger(&self, name: &str, number: u8) -> anyhow::Result<Machine> {
+    pub fn boot_unadmitted(&self, name: &str, number: u8) -> anyhow::Result<Machine> {
         let (host, address) = self.plug(name, number)?;
         NodeKey::load_or_create(&self.key_of(&host))?;
         self.start(host, address)

@@ -48,7 +48,7 @@ fn check(report: Report<'_>, what: impl Into<String>, detail: impl Into<String>)
 pub struct Survivor {
     /// The machine.
     pub machine: MachineNode,
-    /// Its id and address.
+    /// The id and address of the machine's node.
     pub node: Started,
     /// Hash of its root.
     pub root_hash: String,

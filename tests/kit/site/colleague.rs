@@ -14,7 +14,7 @@ use crate::eventually;
 use crate::operator::{Operator, PARTS, each};
 use crate::parts::run;
 
-/// Its address, in the rack of the first operator.
+/// The address of the colleague's computer, in the rack of the first operator.
 const ADDRESS: Ipv4Addr = Ipv4Addr::new(10, 77, 0, 9);
 
 pub struct Colleague {

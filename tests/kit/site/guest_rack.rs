@@ -36,7 +36,7 @@ pub(super) struct GuestRack {
     host: Host,
     server: Process,
     /// A computer that is none of the fabric's.
-    stranger: Farm,
+    site_client: Farm,
     /// How often the server has been started again.
     restarts: u8,
 }
@@ -77,9 +77,9 @@ impl Site {
         host.add_address(SERVER.parse()?)?;
         let leases = self.lab.directory().join("site.leases");
         let server = start_server(&host, "dnsmasq", &leases, self.home.http_port)?;
-        let stranger = plug(&self.lab, &switch, "site-client", mac_of("site-client"), Network::Ipv4)?;
-        let stranger = Farm::new(&stranger)?;
-        self.guest_rack = Some(GuestRack { number, leases, host, server, stranger, restarts: 0 });
+        let site_client = plug(&self.lab, &switch, "site-client", mac_of("site-client"), Network::Ipv4)?;
+        let site_client = Farm::new(&site_client)?;
+        self.guest_rack = Some(GuestRack { number, leases, host, server, site_client, restarts: 0 });
         Ok(())
     }
 
@@ -103,9 +103,9 @@ impl Site {
         let number = rack.restarts + 1;
         let client = mac(number);
         for _ in 0..UNANSWERED {
-            rack.stranger.discover(number)?;
-            let mut answers = rack.stranger.within(Duration::from_secs(1));
-            let offer = answers.find(|it| it.chaddr.0 == client && !it.yiaddr.is_unspecified());
+            rack.site_client.discover(number)?;
+            let mut answers = rack.site_client.within(Duration::from_secs(1));
+            let offer = answers.find(|reply| reply.chaddr.0 == client && !reply.yiaddr.is_unspecified());
             ensure!(offer.is_none(), "a node has offered an address of the site: {offer:?}");
         }
         rack.start_again(self.home.http_port)

@@ -46,9 +46,9 @@ impl Sizes {
 /// A machine's section in the configuration.
 #[derive(Clone, Default)]
 pub struct Listing {
-    /// The name of its image; `None` for the common one.
+    /// The name of the machine's image; `None` for the common one.
     pub image: Option<String>,
-    /// Its version; `None` for the released one.
+    /// The version of the image; `None` for the released one.
     pub number: Option<u32>,
     pub address: Option<Ipv4Addr>,
     pub group: Option<String>,
@@ -68,14 +68,14 @@ impl Listing {
 
 pub struct Home {
     pub built: BTreeMap<Version, Built>,
-    /// Those of them that are removed.
+    /// The versions in `built` that are removed.
     pub removed: BTreeSet<Version>,
     /// The version of each image that was released last. It may have been removed since.
     released: BTreeMap<String, u32>,
     /// The finished rollout of each group that has one, the newest last.
     rollouts: Vec<(String, Version)>,
     /// All that the last command of [`Home::tell`] has printed.
-    pub said: String,
+    pub last_output: String,
     /// The machines in the configuration. [`Home::configure`] puts a change into force.
     pub listed: BTreeMap<String, Listing>,
     /// The version of a foreign image that each machine is to boot once.
@@ -114,7 +114,7 @@ impl Home {
             removed: BTreeSet::new(),
             released: BTreeMap::new(),
             rollouts: Vec::new(),
-            said: String::new(),
+            last_output: String::new(),
             listed: BTreeMap::new(),
             orders: BTreeMap::new(),
             ever_ordered: BTreeSet::new(),
@@ -135,11 +135,11 @@ impl Home {
         Ok(output.stdout)
     }
 
-    /// Runs a command that must succeed, and keeps what it prints in `said`.
+    /// Runs a command that must succeed, and keeps what it prints in `last_output`.
     pub fn tell(&mut self, words: &str) -> anyhow::Result<()> {
         let output = self.operator.run(words);
-        self.said = String::from_utf8([output.stdout, output.stderr].concat())?;
-        ensure!(output.status.success(), "{words}: {}", self.said);
+        self.last_output = String::from_utf8([output.stdout, output.stderr].concat())?;
+        ensure!(output.status.success(), "{words}: {}", self.last_output);
         Ok(())
     }
 
@@ -246,7 +246,7 @@ impl Home {
         self.configure_with("")
     }
 
-    /// The same with these `options` of `config set`.
+    /// Sets a new configuration as [`Self::configure`] does, with these `options` of `config set`.
     pub fn configure_with(&mut self, options: &str) -> anyhow::Result<()> {
         self.changes += 1;
         let mut text = self.http_port.map_or_default(|port| format!("http-port = {port}\n"));

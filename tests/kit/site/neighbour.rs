@@ -12,7 +12,7 @@ use crate::eventually;
 use crate::network::Network;
 use crate::site::DEADLINE;
 
-/// Its machines. A node learns of only one of them by its own probe.
+/// The number of the other fabric's machines. A node learns of only one of them by its own probe.
 const MACHINES: usize = 3;
 /// The machines that ask for addresses while the cable is in, and the time that each of them is on.
 const ASKING: (usize, Duration) = (24, Duration::from_secs(2));

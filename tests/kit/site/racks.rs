@@ -240,7 +240,11 @@ impl Site {
     pub fn damaged_copies(&self, version: &Version) -> usize {
         let built = &self.home.built[version];
         let is_struck = |machine: &&Machine| matches!(machine.sickness, Some(super::Sickness::Damaged(_)));
-        let stores = self.machines.values().filter(is_struck).filter_map(|it| Some(it.agent().ok()?.store()));
+        let stores = self
+            .machines
+            .values()
+            .filter(is_struck)
+            .filter_map(|machine| Some(machine.agent().ok()?.store()));
         stores.filter(|store| built.has_root_in(store) && !built.is_whole_in(store)).count()
     }
 }

@@ -10,7 +10,7 @@ use super::Site;
 const WINDOW: Duration = Duration::from_secs(20);
 /// Bytes per second that the median machine may receive: the budget of a node at rest.
 const MEDIAN_RATE: u64 = 1_000;
-/// The same for any healthy machine. One may just be exchanging its table with a new neighbour.
+/// Bytes per second that any healthy machine may receive. One may just be exchanging its table with a new neighbour.
 const HIGHEST_RATE: u64 = 5_000;
 
 /// Fails if the healthy machines receive more than at rest. Returns the figures.

@@ -108,7 +108,11 @@ fn a_full_disk_spares_the_caller_and_the_next_build_removes_a_killed_one() -> an
     let names_tmp =
         |file: PathBuf| fs::read(file).is_ok_and(|bytes| String::from_utf8_lossy(&bytes).contains(&tmp));
     let is_mounted = || {
-        fs::read_dir("/proc").into_iter().flatten().flatten().any(|it| names_tmp(it.path().join("mounts")))
+        fs::read_dir("/proc")
+            .into_iter()
+            .flatten()
+            .flatten()
+            .any(|process| names_tmp(process.path().join("mounts")))
     };
     eventually("no process has the mounts of mmdebstrap", TIMEOUT, || (!is_mounted()).then_some(()))?;
     assert!(exists("bootfabric-work-*"));

@@ -42,7 +42,10 @@ fn words_of_other_tools_lead_to_ours() {
         ("profile", "config set"),
         ("version", "--version"),
     ] {
-        let said = String::from_utf8(operator.run(typed).stderr).unwrap();
-        assert!(said.contains(&format!("use `bootfabric {ours}`")) && !said.contains("similar"), "{said}");
+        let messages = String::from_utf8(operator.run(typed).stderr).unwrap();
+        assert!(
+            messages.contains(&format!("use `bootfabric {ours}`")) && !messages.contains("similar"),
+            "{messages}"
+        );
     }
 }

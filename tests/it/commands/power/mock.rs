@@ -54,7 +54,7 @@ pub struct State {
     pub wrong: usize,
     /// The connections that have carried a request.
     pub connections: usize,
-    /// Its `EthernetInterfaces`.
+    /// The members of the Redfish collection `EthernetInterfaces`.
     pub nics: Vec<Value>,
     /// The addresses and link states under the network adapter of its chassis.
     pub ports: Vec<(&'static str, &'static str)>,
@@ -159,7 +159,7 @@ fn serve(stream: TcpStream, state: &Mutex<State>) -> anyhow::Result<()> {
     let mut stream = BufReader::new(StreamOwned::new(connection, stream));
     for number in 0.. {
         let lines: Vec<String> =
-            stream.by_ref().lines().map_while(Result::ok).take_while(|it| !it.is_empty()).collect();
+            stream.by_ref().lines().map_while(Result::ok).take_while(|line| !line.is_empty()).collect();
         let Some(first) = lines.first() else { break };
         let header = |name: &str| lines.iter().find_map(|line| line.strip_prefix(name)?.strip_prefix(": "));
         let mut body = vec![0; header("Content-Length").unwrap_or("0").parse()?];

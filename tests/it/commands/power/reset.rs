@@ -35,7 +35,9 @@ fn blocked(machines: Vec<RolloutMachine>) -> RolloutStatus {
 #[test]
 fn only_a_silent_machine_on_trial_hangs() {
     let hung = |status: &RolloutStatus| {
-        bmc::last_resort::hung(status, |it| it.name == "n9").map(|it| it.name.clone()).collect::<Vec<_>>()
+        bmc::last_resort::hung(status, |machine| machine.name == "n9")
+            .map(|machine| machine.name.clone())
+            .collect::<Vec<_>>()
     };
     let mut status = blocked(vec![
         machine(1, State::Starting, false, 601),

@@ -5,7 +5,7 @@ use serde_json::{Value, json};
 use testkit::operator::Operator;
 
 use super::mock::{self, Mock, PASSWORD, Vendor};
-use super::{PATIENT, configure, store, transcript};
+use super::{LONG_TIMEOUT, configure, store, transcript};
 
 /// Returns an operator whose machines `n1`, `n2` and so on are on, and have the BMCs of these vendors.
 fn cluster<const N: usize>(vendors: [Vendor; N]) -> (Operator, [Mock; N]) {
@@ -49,9 +49,9 @@ fn a_network_boot_is_uefi_by_default_and_changes_no_lasting_mode() {
         mock.state().boot[mock::MODE] = "Legacy".into();
     }
     let modes = || mocks.each_ref().map(|mock| std::mem::take(&mut mock.state().modes).join(" "));
-    operator.done(&format!("power cycle all --network-boot --yes {PATIENT}")).unwrap();
+    operator.done(&format!("power cycle all --network-boot --yes {LONG_TIMEOUT}")).unwrap();
     assert_eq!(modes(), ["UEFI", "", "", ""]);
-    operator.done(&format!("power cycle all --network-boot --bios --yes {PATIENT}")).unwrap();
+    operator.done(&format!("power cycle all --network-boot --bios --yes {LONG_TIMEOUT}")).unwrap();
     assert_eq!(modes(), ["Legacy", "Legacy", "", ""]);
     assert_eq!(mocks.each_ref().map(|mock| mock.state().did.join(" ")), ["off on:pxe off on:pxe"; 4]);
 }
@@ -60,7 +60,7 @@ fn a_network_boot_is_uefi_by_default_and_changes_no_lasting_mode() {
 fn a_gpu_board_is_not_mistaken_for_the_machine() {
     let (operator, [mock]) = cluster([Vendor::Gpu]);
     assert_eq!(
-        operator.printed(&format!("power cycle n1 --network-boot {PATIENT}")).unwrap(),
+        operator.printed(&format!("power cycle n1 --network-boot {LONG_TIMEOUT}")).unwrap(),
         "n1: switched off and on\n"
     );
     assert_eq!(mock.state().did, ["off", "on:pxe"]);
@@ -105,7 +105,7 @@ fn only_a_real_card_with_a_known_link_names_a_machine() {
     ] {
         mock.state().nics = nics;
         mock.state().ports = ports;
-        let named = operator.printed(&format!("config name n1 --bmc {PATIENT}")).unwrap();
+        let named = operator.printed(&format!("config name n1 --bmc {LONG_TIMEOUT}")).unwrap();
         assert!(named.contains(if is_known { MAC } else { "uuid = " }), "{shape}: {named}");
     }
 }

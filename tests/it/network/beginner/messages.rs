@@ -34,8 +34,8 @@ fn up_with_sudo_names_the_fabric_of_the_user_and_leaves_it_usable() -> anyhow::R
     let Some(link) = Link::new("sudo-up")? else { return Ok(()) };
     let laptop = laptop(&link)?;
     run(&mut laptop.as_ann(&format!("bootfabric init; {}", build())));
-    let said = fails(laptop.with_sudo("bootfabric up --interface lo"), "ann has one")?;
-    let node = laptop.up(said.split('`').nth(1).context("no option")?)?;
+    let messages = fails(laptop.with_sudo("bootfabric up --interface lo"), "ann has one")?;
+    let node = laptop.up(messages.split('`').nth(1).context("no option")?)?;
     let set = "echo \"all.timezone = 'UTC'\" >/run/c.toml; bootfabric config set --yes /run/c.toml";
     run(&mut laptop.with_sudo(&format!("{set} --fabric .local/share/bootfabric")));
     node.terminate()?;
@@ -44,8 +44,8 @@ fn up_with_sudo_names_the_fabric_of_the_user_and_leaves_it_usable() -> anyhow::R
 
     // Earlier versions have left such a directory.
     run(&mut laptop.with_sudo("chown root .local/share/bootfabric/store/tmp"));
-    let said = fails(laptop.as_ann(&build()), "sudo chown")?;
-    run(&mut laptop.with_sudo(said.rsplit('`').nth(1).context("no remedy")?));
+    let messages = fails(laptop.as_ann(&build()), "sudo chown")?;
+    run(&mut laptop.with_sudo(messages.rsplit('`').nth(1).context("no remedy")?));
     run(&mut laptop.as_ann(&build()));
     Ok(())
 }
@@ -67,8 +67,8 @@ fn status_names_the_journal_of_a_service_that_keeps_failing() -> anyhow::Result<
     fails(laptop.with_sudo("bootfabric status"), "start one with `bootfabric up`")?;
     fs::write(laptop.path("run/bin/systemctl"), SYSTEMCTL)?;
     fs::set_permissions(laptop.path("run/bin/systemctl"), fs::Permissions::from_mode(0o755))?;
-    let said = fails(laptop.with_sudo("bootfabric status --json >&2"), "journalctl -e -u bootfabric-up")?;
-    ensure!(said.contains(r#""kind":"no-node""#) && !said.contains("start one"), "{said}");
+    let messages = fails(laptop.with_sudo("bootfabric status --json >&2"), "journalctl -e -u bootfabric-up")?;
+    ensure!(messages.contains(r#""kind":"no-node""#) && !messages.contains("start one"), "{messages}");
     // The service does not use this directory.
     fails(laptop.with_sudo("bootfabric status --state /run/other"), "start one with").map(drop)
 }

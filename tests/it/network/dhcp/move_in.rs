@@ -47,7 +47,7 @@ fn blocks(title: &str, language: &str) -> Vec<&'static str> {
 
 /// Returns the block of a section that is about `file`.
 fn block_of(file: &str, title: &str, language: &str) -> &'static str {
-    blocks(title, language).into_iter().find_map(|it| it.strip_prefix(&format!("# {file}\n"))).unwrap()
+    blocks(title, language).into_iter().find_map(|block| block.strip_prefix(&format!("# {file}\n"))).unwrap()
 }
 
 /// Returns the commands of a section, without the program's name.
@@ -94,7 +94,7 @@ impl Firmware {
     /// Boots, and checks that it gets exactly these offers. It takes the address of the old server.
     fn boot(&mut self, flags: u8, expected: &[Offer<'_>]) -> anyhow::Result<()> {
         self.xid += 1;
-        let expected: BTreeSet<_> = expected.iter().map(|it| (it.0, it.1, it.2.to_owned())).collect();
+        let expected: BTreeSet<_> = expected.iter().map(|row| (row.0, row.1, row.2.to_owned())).collect();
         let mut offers = BTreeSet::new();
         let end = Instant::now() + TIMEOUT;
         loop {
@@ -104,7 +104,7 @@ impl Firmware {
                 let file = offer
                     .options
                     .get(&67)
-                    .map_or(offer.file.as_str().into(), |it| String::from_utf8_lossy(it));
+                    .map_or(offer.file.as_str().into(), |bytes| String::from_utf8_lossy(bytes));
                 let file = file.trim_end_matches('\0').to_owned();
                 offers.insert((offer.server_id().context("no server")?, has_address, file));
             }
@@ -217,9 +217,10 @@ impl Migration {
         };
         list("52:54:00:00:00:31")?;
         s3.ask(DhcpKind::Discover, BROADCAST, &[])?;
-        let heard = format!("ignored these unknown hosts: {}", s3.mac);
-        self.operator
-            .wait("explain s3", |explained| explained["causes"][0]["cause"].to_string().contains(&heard))?;
+        let expected_cause = format!("ignored these unknown hosts: {}", s3.mac);
+        self.operator.wait("explain s3", |explained| {
+            explained["causes"][0]["cause"].to_string().contains(&expected_cause)
+        })?;
         list(&s3.mac.to_string())?;
         self.run(commands("3.")[0])?;
         self.restart_server(server_file)?;
@@ -242,7 +243,9 @@ impl Migration {
     /// when the server has the `corrected` file.
     fn check_old_file_is_named(&mut self, up: &Process, corrected: &str) -> anyhow::Result<()> {
         const NAMED: &str = "the boot file `old.efi` from the DHCP server 192.168.50.2";
-        let explain = |operator: &Operator, gap: &str| operator.wait("explain s1", |it| it["gap"] == gap);
+        let explain = |operator: &Operator, gap: &str| {
+            operator.wait("explain s1", |explanation| explanation["gap"] == gap)
+        };
         self.s1.boot(0, &[OLD_BOOTS, NODE_FILE])?;
         explain(&self.operator, "request").context("the node sees a reply that was for the machine alone")?;
         self.s1.request(0)?;
@@ -335,7 +338,9 @@ fn follow_the_page(name: &'static str, file: &'static str) -> anyhow::Result<()>
     up.wait_for_log("Warning: boots every computer", TIMEOUT)?;
     migration.check("strangers are allowed", &[OLD_BOOTS, NODE_FILE], &[OLD_BOOTS, NODE_FILE])?;
     migration.s2.request(BROADCAST)?;
-    migration.operator.wait(&format!("explain {}", migration.s2.mac), |it| it["gap"] == "boot-file")?;
+    migration
+        .operator
+        .wait(&format!("explain {}", migration.s2.mac), |explanation| explanation["gap"] == "boot-file")?;
     migration.follow("All machines", &[s1])?;
     migration.check("all have gone back", &[OLD_BOOTS], &[OLD_BOOTS])
 }

@@ -42,8 +42,11 @@ fn a_name_server_gets_its_address_on_either_card_and_a_router_gets_its_own() -> 
         let (lease, _) = farm.lease(&BTreeSet::from([client]))?[&client];
         assert_eq!(lease.address, Ipv4Addr::new(172, 20, 8, last), "client {client}");
     }
-    let offer_to =
-        |xid| farm.within(TIMEOUT).find(|it| it.xid == xid && it.kind == DhcpKind::Offer).context("no offer");
+    let offer_to = |xid| {
+        farm.within(TIMEOUT)
+            .find(|reply| reply.xid == xid && reply.kind == DhcpKind::Offer)
+            .context("no offer")
+    };
     // The machine boots again, from its other NIC.
     farm.send(2, 1, Ipv4Addr::UNSPECIFIED, b"\x3c\x20PXEClient:Arch:00007:UNDI:003016\x5d\x02\x00\x07")?;
     assert_eq!(offer_to(2)?.yiaddr, Ipv4Addr::new(172, 20, 8, 11));

@@ -10,8 +10,9 @@ use testkit::operator::{Operator, each};
 use testkit::{TIMEOUT, eventually};
 
 fn wait_for_responders(operator: &Operator, count: usize) -> anyhow::Result<()> {
-    let responders =
-        |status: &serde_json::Value| each(&status["peers"]).filter(|it| it["serves_boot"] == true).count();
+    let responders = |status: &serde_json::Value| {
+        each(&status["peers"]).filter(|peer| peer["serves_boot"] == true).count()
+    };
     operator.wait("status", |status| responders(status) == count).map(drop)
 }
 
@@ -43,7 +44,7 @@ fn no_node_answers_after_a_stop_even_if_it_restarts_or_joins_later() -> anyhow::
 
     farm.send(9, 1, std::net::Ipv4Addr::UNSPECIFIED, &PXE_CLIENT)?;
     let explain_booting = format!("explain {}", linux::mac::Mac(mac(9)));
-    first.wait(&explain_booting, |it| it["machine"]["state"] == "booting")?;
+    first.wait(&explain_booting, |explanation| explanation["machine"]["state"] == "booting")?;
 
     let stopped = first.json("dhcp stop")?;
     ensure!(stopped["stopped"] == true && each(&stopped["answering"]).len() == 0, "{stopped}");

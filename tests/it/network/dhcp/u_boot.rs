@@ -45,8 +45,9 @@ fn explain_names_u_boot_and_nothing_else() -> anyhow::Result<()> {
     ensure!(get(&host, node, "/ipxe-arm64.efi")?.0 == "200");
     ensure!(get(&host, node, "/dtb/board.dtb")?.0 == "404");
 
-    let explained = operator.wait("explain board", |it| it["machine"]["stage"] == "loader")?;
-    let causes: Vec<_> = each(&explained["causes"]).map(|it| it["cause"].to_string()).collect();
+    let explained =
+        operator.wait("explain board", |explanation| explanation["machine"]["stage"] == "loader")?;
+    let causes: Vec<_> = each(&explained["causes"]).map(|cause| cause["cause"].to_string()).collect();
     ensure!(causes.len() == 1 && causes[0].contains("U-Boot"), "{explained}");
     Ok(())
 }

@@ -21,8 +21,8 @@ fn wait_for_differences(
     expected: &[(&str, &str, Option<Ipv4Addr>)],
 ) -> anyhow::Result<()> {
     let is_expected = |status: &Value| {
-        let found = each(&status["address_differences"]).map(|it| {
-            let text = |field: &str| it[field].as_str().unwrap_or_default();
+        let found = each(&status["address_differences"]).map(|difference| {
+            let text = |field: &str| difference[field].as_str().unwrap_or_default();
             (text("name"), text("reason"), text("observed").parse().ok())
         });
         status["address_differences"].is_array() && found.eq(expected.iter().copied())
@@ -103,11 +103,14 @@ fn beside_a_sites_server_status_names_each_address_that_differs() -> anyhow::Res
     }
 
     machine.wait_for_stage("yielded")?;
-    let said = configure(address(13), address(20))?;
-    ensure!(said.contains("the other server reserves the fixed addresses of s1:"), "{said}");
+    let messages = configure(address(13), address(20))?;
+    ensure!(messages.contains("the other server reserves the fixed addresses of s1:"), "{messages}");
     operator.done("config status --wait")?;
     let applied = operator.json("config status")?;
-    ensure!(each(&applied["machines"]).all(|it| it["state"] == "done"), "a reboot cannot help: {applied}");
+    ensure!(
+        each(&applied["machines"]).all(|machine| machine["state"] == "done"),
+        "a reboot cannot help: {applied}"
+    );
     wait_for_hosts(&operator, "s2", "s1", &[address(130)])?;
 
     configure(address(130), leased)?;

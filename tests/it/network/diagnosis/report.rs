@@ -99,7 +99,7 @@ fn a_report_has_the_packets_of_a_machine_that_stays_in_its_firmware() -> anyhow:
         Some(farm.within(RETRY).next()?.yiaddr)
     })?;
     n1.add_address(format!("{offered}/24").parse()?)?;
-    operator.wait("explain n1", |it| it["machine"]["address"] == offered.to_string())?;
+    operator.wait("explain n1", |explanation| explanation["machine"]["address"] == offered.to_string())?;
     get(&n1, other.address, "/missing.efi?token=hunter")?;
 
     let expected = [

@@ -116,9 +116,9 @@ fn a_drain_that_is_busy_or_fails_leaves_the_node_in_service() -> anyhow::Result<
     let seconds: u32 = waited.trim().strip_suffix('s').context("no timeout")?.parse()?;
     assert!((200..300).contains(&seconds), "{seconds}");
 
-    let stranger = w1.on("stranger");
-    stranger.ends("drain", 1);
-    stranger.ends("resume", 0);
+    let unknown_host = w1.on("stranger");
+    unknown_host.ends("drain", 1);
+    unknown_host.ends("resume", 0);
 
     // The page's token has expired. The administrator's file counts only if the page's is missing.
     set(&site, &[("token", "admin.conf")]);

@@ -131,9 +131,11 @@ fn an_installer_with_a_newer_shim_warns_and_starts_only_once() -> anyhow::Result
     let machine = Firmware::lease(host)?;
     // In the second round the order arrives while the machine's own GRUB runs.
     for (file, next_shim) in [("grubx64.efi", "boot.efi"), ("grub/grub.cfg", "shim")] {
-        let said = operator.done("boot once setup n1")?;
-        has(&said, &["n1 cannot boot node@1 once the firmware has started setup@1", "`shim,1`"]);
-        eventually("the installer", TIMEOUT, || machine.get(file).ok().filter(|it| it == b"installer"))?;
+        let messages = operator.done("boot once setup n1")?;
+        has(&messages, &["n1 cannot boot node@1 once the firmware has started setup@1", "`shim,1`"]);
+        eventually("the installer", TIMEOUT, || {
+            machine.get(file).ok().filter(|content| content == b"installer")
+        })?;
         assert_eq!(machine.get("grub/grub.cfg")?, b"installer");
         assert_eq!(hash(&machine.get(next_shim)?), hash_of(&operator.path("old.shim"))?);
         assert_eq!(machine.run_shim()?, b"tftp");
@@ -154,9 +156,9 @@ fn a_rollout_warns_that_its_shim_revokes_the_way_back() -> anyhow::Result<()> {
     operator.set_configuration("node.n1.mac = '52:54:00:00:00:01'")?;
     operator.up_on(&link.host("origin", ORIGIN)?)?;
     for command in ["start node@2 --all-off --dry-run", "start node@2 --all-off --yes", "back"] {
-        let said = operator.done(&format!("rollout {command}"))?;
-        let warnings = said.matches("cannot boot node@1 once the firmware has started node@2");
-        assert_eq!(warnings.count(), 1, "{command}: {said}");
+        let messages = operator.done(&format!("rollout {command}"))?;
+        let warnings = messages.matches("cannot boot node@1 once the firmware has started node@2");
+        assert_eq!(warnings.count(), 1, "{command}: {messages}");
     }
     Ok(())
 }

@@ -40,9 +40,9 @@ fn configure(operator: &Operator, image: &str) -> String {
 }
 
 #[track_caller]
-fn warns_once(said: &str, text: &str) {
-    assert_eq!(said.matches(WARNING).count(), 1, "{said}");
-    has(said, &[text]);
+fn warns_once(messages: &str, text: &str) {
+    assert_eq!(messages.matches(WARNING).count(), 1, "{messages}");
+    has(messages, &[text]);
 }
 
 #[test]

@@ -98,9 +98,9 @@ fn no_secret_is_published_without_a_word() -> anyhow::Result<()> {
         "image add x --efi a.efi --cmdline inst.repo=http://me:walnut@host/",
         "image uki --kernel vmlinuz --initrd initrd.gz -o uki.efi --cmdline rd.iscsi.password=walnut",
     ] {
-        let said = operator.refused(command)?;
-        has(&said, &["has a password", "--allow-private-keys"]);
-        assert!(!said.contains("walnut"), "{said}");
+        let messages = operator.refused(command)?;
+        has(&messages, &["has a password", "--allow-private-keys"]);
+        assert!(!messages.contains("walnut"), "{messages}");
     }
     let warnings = operator.done(
         "image add x --kernel vmlinuz --initrd keys.gz --file .=site --file both.pem --allow-private-keys",

@@ -34,11 +34,14 @@ fn a_node_names_the_node_that_has_a_file_and_offers_none_that_nobody_has() -> an
     let expect = |options: &[u8], nodes: usize, server: Ipv4Addr, file: &str| {
         let offers = || {
             (1..=32).for_each(|n| farm.send(n, 1, Ipv4Addr::UNSPECIFIED, options).unwrap());
-            farm.within(RETRY / 2).map(|it| (it.server_id(), it.siaddr, it.file)).collect::<BTreeSet<_>>()
+            farm.within(RETRY / 2)
+                .map(|reply| (reply.server_id(), reply.siaddr, reply.file))
+                .collect::<BTreeSet<_>>()
         };
         let agree = || {
-            Some(offers())
-                .filter(|all| all.len() == nodes && all.iter().all(|it| it.1 == server && it.2 == file))
+            Some(offers()).filter(|all| {
+                all.len() == nodes && all.iter().all(|reply| reply.1 == server && reply.2 == file)
+            })
         };
         eventually(file, TIMEOUT, agree).with_context(|| format!("{:?}", offers())).map(drop)
     };

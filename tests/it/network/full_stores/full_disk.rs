@@ -28,8 +28,8 @@ fn fill(operator: &Operator, free: u64) -> anyhow::Result<()> {
 
 fn released(operator: &Operator) -> anyhow::Result<String> {
     let versions = operator.json("image ls")?;
-    let released = each(&versions).find(|it| it["released"] == true);
-    Ok(released.and_then(|it| it["id"].as_str()).context("nothing is released")?.to_owned())
+    let released = each(&versions).find(|version| version["released"] == true);
+    Ok(released.and_then(|version| version["id"].as_str()).context("nothing is released")?.to_owned())
 }
 
 /// Releases a version with one more free page each time, so that it fails at a later write. Then removes another one.
@@ -54,21 +54,27 @@ fn change_on_a_full_disk(name: &'static str, has_node: bool) -> anyhow::Result<(
     for pages in 0.. {
         fill(&operator, pages * PAGE)?;
         let output = operator.run("image release node@3");
-        let said = String::from_utf8_lossy(&output.stderr);
-        if output.status.success() || said.contains("the change is in force") {
+        let messages = String::from_utf8_lossy(&output.stderr);
+        if output.status.success() || messages.contains("the change is in force") {
             ensure!(pages > 0, "the disk was not full");
             break;
         }
-        ensure!(said.contains("not enough space") && pages < 100, "{said}");
-        ensure!(released(&operator)? == old.release, "it is released after: {said}");
-        ensure!(!has_node || kernel_cmdline(&bare, ORIGIN)?.contains(&old.release), "it boots after: {said}");
+        ensure!(messages.contains("not enough space") && pages < 100, "{messages}");
+        ensure!(released(&operator)? == old.release, "it is released after: {messages}");
+        ensure!(
+            !has_node || kernel_cmdline(&bare, ORIGIN)?.contains(&old.release),
+            "it boots after: {messages}"
+        );
     }
     assert_eq!(released(&operator)?, new.release);
 
     fill(&operator, 0)?;
     let removed = operator.json("image rm node@2")?;
     assert!(removed["freed"].as_u64() >= Some(ROOT_BYTES as u64), "{removed}");
-    assert!(each(&operator.json("image ls")?).all(|it| it["id"] != unused.release && it["complete"] == true));
+    assert!(
+        each(&operator.json("image ls")?)
+            .all(|version| version["id"] != unused.release && version["complete"] == true)
+    );
     Ok(())
 }
 
@@ -176,14 +182,15 @@ fn each_command_that_fails_on_a_full_disk_has_changed_nothing_or_says_what() -> 
                 fill(&operator, pages * PAGE)?;
                 let output = operator.run(words);
                 fs::remove_file(operator.path("home/logs"))?;
-                let said = String::from_utf8_lossy(&output.stderr);
-                if output.status.success() || ADMISSIONS.iter().any(|admission| said.contains(admission)) {
+                let messages = String::from_utf8_lossy(&output.stderr);
+                if output.status.success() || ADMISSIONS.iter().any(|admission| messages.contains(admission))
+                {
                     break;
                 }
                 let after = everything(&operator)?;
-                if after != before || !said.contains("space") || pages > 200 {
+                if after != before || !messages.contains("space") || pages > 200 {
                     let new: Vec<&str> = after.lines().filter(|line| !before.contains(line)).collect();
-                    faults.push(format!("`{words}` with {pages} pages: {said} {new:?}"));
+                    faults.push(format!("`{words}` with {pages} pages: {messages} {new:?}"));
                     break;
                 }
             }

@@ -65,7 +65,7 @@ impl InstalledDisk {
         Self::made_by(name, this_program().as_ref(), installer, options, 1 << 30)
     }
 
-    /// The same on a disk of this many `bytes`, for an operator with this `program`.
+    /// Lets `installer` put `node@1` on a disk of this many `bytes`, for an operator with this `program`.
     fn made_by(
         name: &'static str,
         program: &Path,
@@ -128,7 +128,7 @@ impl InstalledDisk {
             Some([self.line_in(value(next)?).ok()?, self.line_in(value("chosen=")?).ok()?])
         };
         let fits = |lines: &[String; 2]| {
-            lines.iter().zip(versions).all(|(line, it)| line.contains(&format!("v={it} ")))
+            lines.iter().zip(versions).all(|(line, version)| line.contains(&format!("v={version} ")))
         };
         eventually("the versions on the disk", TIMEOUT, || lines().filter(fits))
             .with_context(|| format!("{:?}", lines()))

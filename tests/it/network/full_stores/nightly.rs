@@ -53,8 +53,8 @@ fn make_signable(path: &Path) -> anyhow::Result<()> {
 /// Builds the next version of an image, which must give no warning about old ones.
 fn build_next(operator: &Operator, image: &str) -> anyhow::Result<()> {
     operator.write("root/file", format!("{:?}", std::time::SystemTime::now()));
-    let said = operator.done(&format!("image build {PARTS} --fast --name {image}"))?;
-    ensure!(!said.contains("no old one") && !said.contains("archived"), "{said}");
+    let messages = operator.done(&format!("image build {PARTS} --fast --name {image}"))?;
+    ensure!(!messages.contains("no old one") && !messages.contains("archived"), "{messages}");
     Ok(())
 }
 
@@ -134,7 +134,10 @@ fn nightly_builds_leave_only_what_is_in_use_and_an_old_disk_brings_nothing_back(
     assert_eq!(fabric.store.garbage()?.freed_blobs().count(), 0);
     operator.done("secure-boot revoke node@2 --yes")?;
     let signed = operator.json("secure-boot status")?["signed"].take();
-    assert_eq!((each(&signed).count(), each(&signed).filter(|it| it["revoked"] == true).count()), (100, 1));
+    assert_eq!(
+        (each(&signed).count(), each(&signed).filter(|version| version["revoked"] == true).count()),
+        (100, 1)
+    );
     Ok(())
 }
 
@@ -192,8 +195,8 @@ fn a_restored_computer_retires_no_version_until_its_node_has_a_peer() -> anyhow:
     operator.done("restore saved")?;
 
     let is_refused = |remedy: &str| {
-        let said = String::from_utf8(operator.run("image keep 1 --yes").stderr)?;
-        ensure!(said.contains(&format!("knows which versions machines run: {remedy}")), "{said}");
+        let messages = String::from_utf8(operator.run("image keep 1 --yes").stderr)?;
+        ensure!(messages.contains(&format!("knows which versions machines run: {remedy}")), "{messages}");
         ensure!(labels(&operator)? == versions);
         Ok(())
     };
@@ -260,7 +263,8 @@ const ROWS: [&str; 9] = [
 /// Returns the CPU time of the processes that `work` runs, in milliseconds.
 fn cpu_time(work: impl FnOnce() -> anyhow::Result<()>) -> anyhow::Result<f64> {
     let spent = || {
-        getrusage(UsageWho::RUSAGE_CHILDREN).map(|it| (it.user_time() + it.system_time()).num_microseconds())
+        getrusage(UsageWho::RUSAGE_CHILDREN)
+            .map(|usage| (usage.user_time() + usage.system_time()).num_microseconds())
     };
     let before = spent()?;
     work()?;

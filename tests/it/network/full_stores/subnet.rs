@@ -43,7 +43,8 @@ fn the_first_subnet_is_widened_and_then_left() -> anyhow::Result<()> {
     origin.namespace().ip(&["address", "flush", "dev", origin.interface()])?;
     operator.up_on(&origin)?;
     let is_new = |event: &&std::sync::Arc<netlab::Event>| {
-        event.is("address-taken") && event.text("address").is_some_and(|it| it.starts_with("192.168.70."))
+        event.is("address-taken")
+            && event.text("address").is_some_and(|address| address.starts_with("192.168.70."))
     };
     eventually("an address in the new subnet", TIMEOUT, || {
         origin.events().all().iter().find(is_new).map(drop)

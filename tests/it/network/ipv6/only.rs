@@ -122,8 +122,8 @@ fn a_node_that_has_lost_its_peers_answers_commands_and_relays_while_it_changes_i
     // Each publication now waits for a peer as long as the node waits before it restarts.
     for network in [Network::Ipv6, Network::Both] {
         let later = origin.host.events().from_now();
-        let said = site.operator.set_configuration(&configuration(network, "alone"))?;
-        ensure!(said.contains("the node has no peers"), "{said}");
+        let messages = site.operator.set_configuration(&configuration(network, "alone"))?;
+        ensure!(messages.contains("the node has no peers"), "{messages}");
         later.wait_for_name("node-started", TIMEOUT)?;
         eventually("the node listens for relays", TIMEOUT, || {
             let sockets = origin.host.command("ss").args(["-Hlun", "sport = 547"]).output().ok()?;

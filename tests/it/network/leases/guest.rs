@@ -121,8 +121,8 @@ fn a_spare_boots_as_itself_and_the_operator_learns_of_the_old_lease() -> anyhow:
     machine.power_off()?;
     network.operator.wait("status", |status| status["peers"] == json!([]))?;
 
-    let said = network.operator.done(&format!("config replace s1 {} cluster.toml --yes", spare.mac()))?;
-    ensure!(said.contains(&format!("holds 172.20.0.11 for {}", old.mac())), "{said}");
+    let messages = network.operator.done(&format!("config replace s1 {} cluster.toml --yes", spare.mac()))?;
+    ensure!(messages.contains(&format!("holds 172.20.0.11 for {}", old.mac())), "{messages}");
     server.kill()?;
     fs::remove_file(kea_leases(&network.site)?)?;
     let _server = reserve(&spare)?;

@@ -21,10 +21,10 @@ const NAME_SERVER: &str = "172.20.0.53";
 /// The address that Kea reserves for the installed machine.
 const RESERVED: &str = "172.20.0.11";
 /// The number of the computer that is none of the fabric's.
-const STRANGER: u8 = 7;
+const UNKNOWN_HOST: u8 = 7;
 
 #[derive(Debug, Clone, Copy)]
-enum Order {
+enum StartOrder {
     NodeFirst,
     InstalledFirst,
     SiteFirst,
@@ -39,7 +39,7 @@ struct PoweredParts {
     node: Option<Process>,
     installed: LeaseHolder,
     diskless: LeaseHolder,
-    stranger: Farm,
+    unknown_host: Farm,
     network: GuestNetwork,
 }
 
@@ -67,7 +67,7 @@ impl PoweredParts {
         let init = "--subnet 172.20.0.0/16 --pool 172.20.8.100-172.20.8.200";
         let Some(network) = GuestNetwork::new(name, init)? else { return Ok(None) };
         let standby = network.link.host("standby", &format!("{STANDBY}/16"))?;
-        let stranger = network.link.host("stranger", "172.20.0.77/16")?;
+        let unknown_host = network.link.host("stranger", "172.20.0.77/16")?;
         let one = network.link.bare_host("m1")?;
         let two = network.link.bare_host("m2")?;
         let servers = start_servers(&network, &standby, &one)?;
@@ -82,8 +82,8 @@ impl PoweredParts {
         network.operator.wait("status", |status| status["dhcp"]["gives_addresses"] == false)?;
         let installed = network.network_boot(&one, false)?;
         let diskless = network.network_boot(&two, true)?;
-        let stranger = Farm::new(&stranger)?;
-        let site = Self { standby, servers, node, installed, diskless, stranger, network };
+        let unknown_host = Farm::new(&unknown_host)?;
+        let site = Self { standby, servers, node, installed, diskless, unknown_host, network };
         site.check_machines()?;
         Ok(Some(site))
     }
@@ -121,40 +121,43 @@ impl PoweredParts {
     }
 
     /// Lets the parts return in this `order`. The machine without a disk asks from the start.
-    fn come_back(&mut self, order: Order) -> anyhow::Result<()> {
+    fn come_back(&mut self, order: StartOrder) -> anyhow::Result<()> {
         self.power_fails()?;
         match order {
-            Order::NodeFirst => {
+            StartOrder::NodeFirst => {
                 self.start_node()?;
                 self.check_that_machines_wait()?;
                 self.start_installed()?;
                 self.start_site()?;
             }
-            Order::InstalledFirst => {
+            StartOrder::InstalledFirst => {
                 self.start_installed()?;
                 ensure!(self.network.try_network_boot(&self.diskless.host, true)?.is_none(), "it has booted");
                 self.start_node()?;
                 self.start_site()?;
             }
-            Order::SiteFirst => {
+            StartOrder::SiteFirst => {
                 self.start_site()?;
                 self.start_node()?;
                 self.start_installed()?;
             }
-            Order::OnlyStandby => {
+            StartOrder::OnlyStandby => {
                 self.start_installed()?;
                 self.start_node()?;
                 self.start_only_standby()?;
             }
         }
-        self.stranger.discover(STRANGER)?;
+        self.unknown_host.discover(UNKNOWN_HOST)?;
         self.diskless = self.network.network_boot(&self.diskless.host, true)?;
         self.check_machines()
     }
 
     fn check_that_machines_wait(&self) -> anyhow::Result<()> {
-        self.stranger.discover(STRANGER)?;
-        ensure!(self.stranger.within(RETRY).all(|reply| reply.chaddr.0 != mac(STRANGER)), "a node answers");
+        self.unknown_host.discover(UNKNOWN_HOST)?;
+        ensure!(
+            self.unknown_host.within(RETRY).all(|reply| reply.chaddr.0 != mac(UNKNOWN_HOST)),
+            "a node answers"
+        );
         ensure!(self.network.try_network_boot(&self.diskless.host, true)?.is_none(), "it has booted");
         let says_so = || {
             let output = self.network.operator.run("status --check");
@@ -180,7 +183,10 @@ impl PoweredParts {
 
         let trace = self.network.link.capture.trace()?;
         let is_of_site = |server| [Some(SERVER), Some(STANDBY)].contains(&server);
-        let ours = trace.dhcp.iter().filter(|it| it.op == 2 && !is_of_site(it.server_id()) && !is_probe(it));
+        let ours = trace
+            .dhcp
+            .iter()
+            .filter(|message| message.op == 2 && !is_of_site(message.server_id()) && !is_probe(message));
         let machines = BTreeSet::from([self.installed.host.mac(), self.diskless.host.mac()]);
         for reply in ours {
             ensure!(
@@ -201,7 +207,9 @@ fn configuration_of_guide() -> String {
 #[test]
 fn after_a_power_failure_machines_get_the_sites_network_whatever_returns_first() -> anyhow::Result<()> {
     let Some(mut site) = PoweredParts::new("site-orders", &configuration_of_guide())? else { return Ok(()) };
-    for order in [Order::NodeFirst, Order::InstalledFirst, Order::OnlyStandby, Order::SiteFirst] {
+    for order in
+        [StartOrder::NodeFirst, StartOrder::InstalledFirst, StartOrder::OnlyStandby, StartOrder::SiteFirst]
+    {
         site.come_back(order).with_context(|| format!("{order:?}"))?;
     }
 
@@ -217,7 +225,7 @@ fn after_a_power_failure_machines_get_the_sites_network_whatever_returns_first()
 #[ignore = "verify: waits for firmware to time out, as the test with the setting does"]
 fn without_the_setting_a_node_remembers_the_sites_server_over_a_power_failure() -> anyhow::Result<()> {
     let Some(mut site) = PoweredParts::new("site-memory", "strangers = 'no'\n")? else { return Ok(()) };
-    for order in [Order::NodeFirst, Order::InstalledFirst] {
+    for order in [StartOrder::NodeFirst, StartOrder::InstalledFirst] {
         site.come_back(order).with_context(|| format!("{order:?}"))?;
     }
     Ok(())

@@ -24,7 +24,8 @@ fn a_foreign_image_outlasts_its_keepers_and_boots_once_from_any_of_seventy_nodes
         cluster.running.remove(&leaves).unwrap().kill()?;
         let keeps = |number: &u8| cluster.status(*number).is_ok_and(|status| has_tool(&status));
         let keepers = || cluster.running.keys().copied().filter(keeps).collect::<Vec<_>>();
-        leaves = eventually("two keepers", 2 * TIMEOUT, || Some(keepers()).filter(|it| it.len() == 2))?[0];
+        leaves =
+            eventually("two keepers", 2 * TIMEOUT, || Some(keepers()).filter(|found| found.len() == 2))?[0];
     }
     let client = &cluster.hosts[&1];
     let mut last = String::new();

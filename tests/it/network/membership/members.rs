@@ -118,7 +118,7 @@ impl Members {
         self.agree_on(&nodes, &nodes)
     }
 
-    /// The same for the nodes `asked`, which must know that `nodes` run.
+    /// Waits as [`Self::agree`] does, until the nodes `asked` know that `nodes` run.
     pub(super) fn agree_on(&self, asked: &BTreeSet<u8>, nodes: &BTreeSet<u8>) -> anyhow::Result<Instant> {
         let truth: BTreeSet<u8> = nodes.iter().copied().filter(|number| *number != 1).collect();
         let wrong = |number| Ok::<_, anyhow::Error>(&self.online(number)? ^ &truth);

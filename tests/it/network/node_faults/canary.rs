@@ -34,8 +34,8 @@ fn a_rollout_waits_for_a_dead_canary_until_the_operator_skips_it() -> anyhow::Re
         ensure!(known["blocked"] == true && known["machines"][1]["state"] == "staged", "it shows {known}");
         Ok(())
     })?;
-    ensure!(site.home.tell("rollout status").is_err(), "{}", site.home.said);
-    ensure!(site.home.said.contains("`bootfabric rollout skip m1`"), "{}", site.home.said);
+    ensure!(site.home.tell("rollout status").is_err(), "{}", site.home.last_output);
+    ensure!(site.home.last_output.contains("`bootfabric rollout skip m1`"), "{}", site.home.last_output);
     let events = site.machines["m2"].host()?.events();
     let reboots =
         |event: &netlab::Event| event.is("rollout-step") && event.text("state") == Some("restarting");

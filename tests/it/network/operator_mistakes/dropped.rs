@@ -1,4 +1,4 @@
-//! A truncated file drops running machines from a fabric that answers no strangers.
+//! A truncated file drops running machines from a fabric that answers no unknown hosts.
 
 use std::fmt::Write;
 

@@ -57,7 +57,7 @@ fn claim_key(switch: &OneSwitch, place: u8, host: &Host) -> anyhow::Result<NodeK
 fn members_among(switch: &OneSwitch, keys: &[NodeKey]) -> anyhow::Result<usize> {
     let listed = switch.operator.json("member ls")?;
     let is_member =
-        |key: &&NodeKey| each(&listed["members"]).any(|it| it["node"] == key.node_id().to_string());
+        |key: &&NodeKey| each(&listed["members"]).any(|member| member["node"] == key.node_id().to_string());
     Ok(keys.iter().filter(is_member).count())
 }
 

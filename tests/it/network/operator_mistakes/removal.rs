@@ -56,7 +56,7 @@ fn a_version_is_not_removed_while_a_machine_boots_it() -> anyhow::Result<()> {
     operator.done("image release node@2")?;
     boots(&mut site, &second)?;
     operator.wait("status", |status| {
-        each(&status["machines"]).any(|it| it["name"] == MACHINE && it["version"] == "2")
+        each(&status["machines"]).any(|machine| machine["name"] == MACHINE && machine["version"] == "2")
     })?;
 
     operator.done("image release node@1")?;

@@ -17,8 +17,8 @@ fn the_first_version_retires_after_two_rollouts_although_it_is_released() -> any
     let kept = operator.json("image keep 1 --yes")?;
     ensure!(kept["removed"] == json!(["node@1"]), "`image keep` does not remove exactly node@1: {kept}");
     let versions = operator.json("image ls")?;
-    ensure!(each(&versions).map(|it| &it["version"]).eq(["3", "2"]), "{versions}");
-    operator.wait("status", |status| each(&status["images"]).map(|it| &it["version"]).eq(["3"]))?;
+    ensure!(each(&versions).map(|version| &version["version"]).eq(["3", "2"]), "{versions}");
+    operator.wait("status", |status| each(&status["images"]).map(|image| &image["version"]).eq(["3"]))?;
 
     power_fails(&mut site)?;
     boots(&mut site, &third)

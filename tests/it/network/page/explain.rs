@@ -94,8 +94,8 @@ fn every_node_explains_where_a_machine_has_stopped() -> anyhow::Result<()> {
         let mac = format!("02-BF-00-00-00-{n:02X}");
         for user in &users {
             user.wait(&format!("explain {mac}"), |explained| explained["gap"] == gap)?;
-            let said = user.wait_for_text(&format!("explain {mac}"), &[text])?;
-            ensure!(n == 1 || said.contains("Its last step was "), "{said}");
+            let messages = user.wait_for_text(&format!("explain {mac}"), &[text])?;
+            ensure!(n == 1 || messages.contains("Its last step was "), "{messages}");
         }
     }
     for user in &users {

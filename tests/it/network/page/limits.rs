@@ -72,9 +72,9 @@ fn a_private_fabric_shows_the_page_only_at_the_operators_secret_address() -> any
     let Some(link) = Link::new("secret")? else { return Ok(()) };
     let node =
         link.start("node1", 1, &link.make_home_with("secret", &["--private", "--pool", POOL])?, &[])?;
-    let stranger = link.host("stranger", "10.77.0.9/22")?;
+    let outsider = link.host("stranger", "10.77.0.9/22")?;
     for target in ["/", "/fleet.json", "/fleet.json?machine=node1", "/fleet.txt"] {
-        for client in [&stranger, &node.host] {
+        for client in [&outsider, &node.host] {
             let answer = get(client, &node, target)?;
             ensure!(answer.status == 403 && answer.content.contains("bootfabric page"), "{answer:?}");
         }

@@ -85,7 +85,7 @@ fn status_route_and_metrics_follow_the_machines() -> anyhow::Result<()> {
         let target = format!("/fleet.json?wait=5&since={}", cursor.as_str()?);
         let changes = get(client, origin, &target).ok()?.json().ok()?;
         cursor = changes["cursor"].clone();
-        changes["machines"].as_array()?.iter().any(|it| it["state"] == "down").then_some(changes)
+        changes["machines"].as_array()?.iter().any(|machine| machine["state"] == "down").then_some(changes)
     })?;
     let mut names = changes["machines"].as_array().into_iter().flatten().map(|machine| &machine["name"]);
     ensure!(changes["full"] == false && names.all(|name| name != "origin"), "{changes}");

@@ -23,10 +23,14 @@ const KEYTAB: &str = "the keytab of n1";
 fn join(operator: &Operator, origin: &Node, host: &Host, number: u8) -> anyhow::Result<(Node, String)> {
     let node =
         operator.boot(this_program().as_ref(), host, number, &release_for(&origin.host, ORIGIN)?, true)?;
-    operator.wait("member ls", |all| each(&all["waiting"]).any(|it| it["name"] == host.name()))?;
+    operator
+        .wait("member ls", |all| each(&all["waiting"]).any(|applicant| applicant["name"] == host.name()))?;
     let messages = operator.done(&format!("member admit {} --replace", host.name()))?;
-    let is_known = |it: &serde_json::Value| it["name"] == host.name() && it["identity"]["mac"].is_string();
-    operator.wait("member ls", |all| each(&all["members"]).any(|it| is_known(it) && it["live"] == true))?;
+    let is_known =
+        |member: &serde_json::Value| member["name"] == host.name() && member["identity"]["mac"].is_string();
+    operator.wait("member ls", |all| {
+        each(&all["members"]).any(|member| is_known(member) && member["live"] == true)
+    })?;
     Ok((node, messages))
 }
 
@@ -74,7 +78,7 @@ fn only_the_named_machine_reads_its_secret_and_an_admission_gives_it_to_a_new_ke
     let stored = stored_keytabs(&operator.path("n2.store"))?;
     let stored: Option<Vec<_>> = stored.iter().map(|bytes| Encrypted::decode(bytes)).collect();
     let stored = stored.context("a member has the file unencrypted")?;
-    let reads = |key: NodeKey| stored.iter().any(|it| it.open_as_node(&key).is_some());
+    let reads = |key: NodeKey| stored.iter().any(|file| file.open_as_node(&key).is_some());
     ensure!(reads(key_of(&operator.path("n1.state"))?) && !reads(key_of(&operator.path("n2.state"))?));
 
     n1.process.terminate()?;

@@ -156,7 +156,8 @@ fn the_operator_sees_where_keys_come_from_and_why_one_has_changed() -> anyhow::R
     let problem = "the TPM has an owner password";
     let failed = Identity { source: KeySource::Memory, problem: problem.into(), ..before };
     let _agent = fabric.boot(&host, fabric.address, &failed, &NodeKey::generate())?;
-    let known = fabric.listed("waiting", |it| it["source"] == "memory" && it["command"].is_string())?;
+    let known = fabric
+        .listed("waiting", |applicant| applicant["source"] == "memory" && applicant["command"].is_string())?;
     assert_eq!(known["why"], format!("n1 has another key: {problem}"));
     let command = known["command"].as_str().and_then(|command| command.strip_prefix("bootfabric member "));
     let admitted = fabric.operator.done_json(&format!("member {}", command.context("no command")?))?;

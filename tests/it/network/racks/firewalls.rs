@@ -138,7 +138,7 @@ fn firewalld_passes_the_ports() -> anyhow::Result<()> {
         )?;
         ["zones", "services", "icmptypes", "ipsets", "helpers"]
             .iter()
-            .try_for_each(|it| write(root, &format!("/etc/firewalld/{it}/.keep"), ""))
+            .try_for_each(|directory| write(root, &format!("/etc/firewalld/{directory}/.keep"), ""))
     };
     // It needs a bus, and finds its data only in /usr.
     let script = format!(
@@ -163,7 +163,7 @@ fn image_build_and_config_check_notice_a_firewall_until_the_ports_are_open() -> 
         operator.done("init")?;
         let root = operator.path("root");
         let warning = format!("the firewall {name} starts with the system");
-        let warns = |words: &str| operator.done(words).map(|said| said.contains(&warning));
+        let warns = |words: &str| operator.done(words).map(|messages| messages.contains(&warning));
         write(&root, file, text)?;
         ensure!(!warns(&format!("image build --name off --version 1 {PARTS}"))?, "it is not enabled");
         let wants = root.join("etc/systemd/system/multi-user.target.wants");

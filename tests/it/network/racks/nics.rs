@@ -87,8 +87,11 @@ fn a_correct_mtu_stays_although_spanning_tree_blocks_the_port_after_it() -> anyh
         "nft 'table ip reset_ { chain out { type filter hook output priority 0; tcp option maxseg size 8960 drop; }; }'",
     )?;
     site.configure("all.network.fabric = {ports = 'boot', mtu = 9000}")?;
-    let has_changed =
-        || host.namespace().ip(&["link", "show", host.interface()]).is_ok_and(|it| it.contains("mtu 9000 "));
+    let has_changed = || {
+        host.namespace()
+            .ip(&["link", "show", host.interface()])
+            .is_ok_and(|output| output.contains("mtu 9000 "))
+    };
     eventually("the MTU changes", TIMEOUT, || has_changed().then_some(()))?;
     host.port().down()?;
     run(host, "nft flush ruleset; sleep 2")?;

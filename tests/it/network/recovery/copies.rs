@@ -87,19 +87,19 @@ fn asking(operator: &Operator, arguments: &str) -> (Child, File, String) {
         .spawn()
         .unwrap();
     let mut terminal = File::from(pty.master);
-    let said = read_until(&mut terminal, "[y/N] ");
-    (child, terminal, said)
+    let messages = read_until(&mut terminal, "[y/N] ");
+    (child, terminal, messages)
 }
 
 /// Reads from a terminal up to `end`. Fails if the program exits before it writes that.
 fn read_until(terminal: &mut File, end: &str) -> String {
-    let mut said = Vec::new();
+    let mut messages = Vec::new();
     let mut byte = [0];
-    while !said.ends_with(end.as_bytes()) {
-        terminal.read_exact(&mut byte).unwrap_or_else(|_| panic!("{}", String::from_utf8_lossy(&said)));
-        said.extend(byte);
+    while !messages.ends_with(end.as_bytes()) {
+        terminal.read_exact(&mut byte).unwrap_or_else(|_| panic!("{}", String::from_utf8_lossy(&messages)));
+        messages.extend(byte);
     }
-    String::from_utf8(said).unwrap()
+    String::from_utf8(messages).unwrap()
 }
 
 #[test]
@@ -107,16 +107,16 @@ fn a_terminal_is_asked_and_a_change_during_the_question_stays() -> anyhow::Resul
     let parent = tempfile::tempdir().unwrap();
     let (ann, bob) = colleagues(parent.path())?;
     fs::write(ann.path("git.toml"), [FIRST, ANNS].concat()).unwrap();
-    let (mut child, mut terminal, said) = asking(&ann, "git.toml");
-    assert!(said.ends_with("Sign it? [y/N] "), "{said}");
+    let (mut child, mut terminal, messages) = asking(&ann, "git.toml");
+    assert!(messages.ends_with("Sign it? [y/N] "), "{messages}");
     set(&bob, "bob.toml", &[FIRST, BOBS]);
     terminal.write_all(b"y\n").unwrap();
     read_until(&mut terminal, "`bob` changed `config`");
     assert_eq!(child.wait().unwrap().code(), Some(1));
 
     for arguments in ["git.toml", "git.toml --yes"] {
-        let (mut child, mut terminal, said) = asking(&ann, arguments);
-        assert!(said.contains("`bob`") && said.contains("Undo these changes"), "{said}");
+        let (mut child, mut terminal, messages) = asking(&ann, arguments);
+        assert!(messages.contains("`bob`") && messages.contains("Undo these changes"), "{messages}");
         terminal.write_all(b"\n").unwrap();
         assert_eq!(child.wait().unwrap().code(), Some(1));
     }

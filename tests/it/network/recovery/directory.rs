@@ -28,8 +28,9 @@ pub(super) fn files(path: &Path) -> BTreeMap<PathBuf, Vec<u8>> {
         run(Command::new("find").arg(path).args(["-type", "f", "!", "-name", "lock", "-printf", "%P\n"]));
     let names = String::from_utf8(found.stdout).unwrap();
     let files = names.lines().map(|name| (PathBuf::from(name), fs::read(path.join(name)).unwrap()));
-    let is_empty_list =
-        |content: &[u8]| serde_json::from_slice::<Value>(content).is_ok_and(|it| it == json!({"peers": []}));
+    let is_empty_list = |content: &[u8]| {
+        serde_json::from_slice::<Value>(content).is_ok_and(|value| value == json!({"peers": []}))
+    };
     files.filter(|(name, content)| !(name.ends_with("peers.json") && is_empty_list(content))).collect()
 }
 

@@ -32,7 +32,8 @@ fn admitting_all_skips_revoked_keys_and_names() -> anyhow::Result<()> {
     });
     let _node = up(&ann, &ann_host, "10.77.0.11")?;
     let all = "member admit --waiting";
-    let names = |changed: Value| list(&changed).iter().map(|it| it["name"].clone()).collect::<Vec<_>>();
+    let names =
+        |changed: Value| list(&changed).iter().map(|member| member["name"].clone()).collect::<Vec<_>>();
 
     // The key of a machine that has two names, neither of which it reports.
     let node = wait_as("own", &one, &ann)?;

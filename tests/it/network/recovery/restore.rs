@@ -41,8 +41,8 @@ fn keys_and_a_machine_restore_the_fabric(name: &'static str, private: bool) -> a
     assert!(ann.printed("config diff 3")?.contains("first"));
     ann.done("store verify")?;
     let visitor = |member: &Value| member["name"].as_str().unwrap().starts_with("restore-");
-    machine.wait("member ls", |it| {
-        list(&it["members"]).iter().any(|member| visitor(member) && member["node"].is_null())
+    machine.wait("member ls", |listing| {
+        list(&listing["members"]).iter().any(|member| visitor(member) && member["node"].is_null())
     })?;
 
     let _node = up(&ann, &ann_host, MACHINE)?;
@@ -130,7 +130,7 @@ fn a_job_gets_a_key_and_signs_under_its_name() -> anyhow::Result<()> {
     let _job = up(&ci, &ci_host, MACHINE)?;
     configure(&ci, "second")?;
     wait_configured(&machine, "second")?;
-    ann.wait("log", |log| list(log).iter().any(|it| it["operator"] == "ci"))?;
+    ann.wait("log", |log| list(log).iter().any(|entry| entry["operator"] == "ci"))?;
     Ok(())
 }
 

@@ -13,14 +13,14 @@ use testkit::parts::run;
 use testkit::this_program;
 
 /// An operator's node, and the machines `old` and `new` with the two programs.
-struct Mixed {
+struct MixedVersions {
     operator: Operator,
     origin: Node,
     machines: Vec<Node>,
     _link: Link,
 }
 
-impl Mixed {
+impl MixedVersions {
     /// `first` creates the fabric and runs the operator's node.
     fn start(first: &Path, old: &Path, private: bool) -> anyhow::Result<Option<Self>> {
         let Some(link) = Link::new("mixed")? else { return Ok(None) };
@@ -79,7 +79,7 @@ fn configurations_and_rollouts_pass_between_the_last_release_and_this_program() 
     let old = &*last_release()?;
     let new = Path::new(this_program());
     for (first, second, private) in [(old, old, false), (new, old, true)] {
-        let Some(mixed) = Mixed::start(first, old, private)? else { return Ok(()) };
+        let Some(mixed) = MixedVersions::start(first, old, private)? else { return Ok(()) };
         if first == old {
             let why = mixed.configure(new, "early", "").unwrap_err().to_string();
             ensure!(why.contains("node upgrade"), "{why}");
@@ -116,7 +116,7 @@ fn thousand_machines() -> String {
 #[test]
 fn the_last_release_takes_a_thousand_machines_from_this_program() -> anyhow::Result<()> {
     let new = Path::new(this_program());
-    let Some(mixed) = Mixed::start(new, &last_release()?, true)? else { return Ok(()) };
+    let Some(mixed) = MixedVersions::start(new, &last_release()?, true)? else { return Ok(()) };
     mixed.configure(new, "first", &thousand_machines())?;
     mixed.configure(new, "second", &thousand_machines())?;
     let hosts = fs::read_to_string(mixed.operator.path("old.etc/hosts"))?;
@@ -127,7 +127,7 @@ fn the_last_release_takes_a_thousand_machines_from_this_program() -> anyhow::Res
 #[test]
 fn among_new_nodes_a_machine_receives_only_what_has_changed() -> anyhow::Result<()> {
     let new = Path::new(this_program());
-    let Some(mixed) = Mixed::start(new, new, false)? else { return Ok(()) };
+    let Some(mixed) = MixedVersions::start(new, new, false)? else { return Ok(()) };
     let machine = &mixed.machines[0];
     // A node that doubts its speed has the machine download a sample over HTTP, which is no part of a change.
     let counter = "table inet count { chain input { type filter hook input priority 0; \
@@ -155,7 +155,7 @@ fn among_new_nodes_a_machine_receives_only_what_has_changed() -> anyhow::Result<
 fn a_node_that_is_upgraded_from_the_last_release_shows_all_versions() -> anyhow::Result<()> {
     let old = &*last_release()?;
     let new = Path::new(this_program());
-    let Some(mixed) = Mixed::start(old, old, false)? else { return Ok(()) };
+    let Some(mixed) = MixedVersions::start(old, old, false)? else { return Ok(()) };
     let operator = mixed.operator.using(new);
     let before = operator.json("status")?;
 

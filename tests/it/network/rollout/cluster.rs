@@ -139,7 +139,8 @@ impl Trial {
         self.machine(name).agent.kill()?;
         let socket = self.path(&format!("{name}.state/control.sock"));
         let is_gone = || {
-            UnixStream::connect(&socket).is_err() && self.state_of(name).is_ok_and(|it| it["online"] == false)
+            UnixStream::connect(&socket).is_err()
+                && self.state_of(name).is_ok_and(|machine| machine["online"] == false)
         };
         eventually("the node to be gone", TIMEOUT, || is_gone().then_some(()))
     }

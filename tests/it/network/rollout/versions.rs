@@ -99,7 +99,7 @@ fn commands_name_the_version_of_a_finished_rollout_even_without_a_released_one()
         ("image rm node@2 --force", "Machines have no version of `node` to boot."),
     ] {
         home.tell(command)?;
-        ensure!(home.said.contains(words), "{command}: {}", home.said);
+        ensure!(home.last_output.contains(words), "{command}: {}", home.last_output);
     }
     Ok(())
 }
@@ -186,7 +186,7 @@ fn a_failed_order_leaves_a_machine_in_its_rollout() -> anyhow::Result<()> {
     let start = format!("rollout start {version} --yes --restart external");
     eventually("both machines take part", DEADLINE, || {
         site.home.tell(&format!("{start} --dry-run"))?;
-        ensure!(site.home.said.contains("on 2 machines"), "{}", site.home.said);
+        ensure!(site.home.last_output.contains("on 2 machines"), "{}", site.home.last_output);
         Ok(())
     })?;
     site.home.tell(&start)?;
@@ -204,6 +204,6 @@ fn a_failed_order_leaves_a_machine_in_its_rollout() -> anyhow::Result<()> {
     is_skipped(&site, false)?;
     site.home.tell("boot once local-disk m2")?;
     is_skipped(&site, true)?;
-    ensure!(site.home.tell(&format!("boot once {lost} m2")).is_err(), "{}", site.home.said);
+    ensure!(site.home.tell(&format!("boot once {lost} m2")).is_err(), "{}", site.home.last_output);
     is_skipped(&site, false)
 }

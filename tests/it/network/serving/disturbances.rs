@@ -41,7 +41,7 @@ const fn scripts(begin: &'static str, end: &'static str, causes: [&'static str; 
     Disturbance { begin: Step::Run(begin, ""), end: Step::Run(end, ""), causes }
 }
 
-/// Those of the interface. Only one is in force at a time.
+/// Disturbances of the interface. Only one is in force at a time.
 const OF_INTERFACE: [Disturbance; 9] = [
     Disturbance {
         begin: Step::Run(
@@ -84,7 +84,7 @@ const OF_INTERFACE: [Disturbance; 9] = [
     },
 ];
 
-/// Those of routes and filters.
+/// Disturbances of routes and filters.
 const OF_RULES: [Disturbance; 9] = [
     scripts(
         "nft 'table ip n { chain p { type nat hook prerouting priority dstnat; tcp dport 80 redirect to :8080; }; }'",

@@ -25,12 +25,12 @@ fn refusal(laptop: &Laptop, first: &str) -> anyhow::Result<String> {
 #[test]
 fn up_refuses_a_port_of_a_bridge_and_an_address_that_would_hide_the_site() -> anyhow::Result<()> {
     let Some(laptop) = Laptop::new("refusals")? else { return Ok(()) };
-    let said = refusal(&laptop, "ip link add vmbr0 up type bridge; ip link set eth0 master vmbr0")?;
-    ensure!(said.contains("`--interface vmbr0`"), "{said}");
+    let messages = refusal(&laptop, "ip link add vmbr0 up type bridge; ip link set eth0 master vmbr0")?;
+    ensure!(messages.contains("`--interface vmbr0`"), "{messages}");
     let site = "ip link delete vmbr0; ip link add eth1 up type veth peer far; ip link set far up
         ip address add 10.77.9.5/16 dev eth1";
-    let said = refusal(&laptop, site)?;
-    ensure!(said.contains("10.77.0.0/16 on eth1") && said.contains("--subnet"), "{said}");
+    let messages = refusal(&laptop, site)?;
+    ensure!(messages.contains("10.77.0.0/16 on eth1") && messages.contains("--subnet"), "{messages}");
     Ok(())
 }
 
@@ -39,8 +39,8 @@ fn up_names_the_capability_that_it_lacks() -> anyhow::Result<()> {
     let Some(laptop) = Laptop::new("capability")? else { return Ok(()) };
     let without =
         format!("bootfabric() {{ exec setpriv --bounding-set=-net_admin {} \"$@\"; }}", this_program());
-    let said = refusal(&laptop, &without)?;
-    ensure!(said.contains("CAP_NET_ADMIN"), "{said}");
+    let messages = refusal(&laptop, &without)?;
+    ensure!(messages.contains("CAP_NET_ADMIN"), "{messages}");
     Ok(())
 }
 

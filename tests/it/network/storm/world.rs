@@ -5,7 +5,7 @@ use std::time::SystemTime;
 
 use anyhow::ensure;
 
-use super::checks::versions::check_said;
+use super::checks::versions::check_last_output;
 use super::last_copies::{Holder, Holders, LastCopies};
 use super::plan::Plan;
 use testkit::eventually;
@@ -18,7 +18,7 @@ pub(super) const FIRST_RACKS: usize = 4;
 pub(super) const RACKS: usize = FIRST_RACKS + 2;
 /// One more rack, in which a site's DHCP server gives the addresses. It runs from the beginning, if there is IPv4.
 pub(super) const GUEST_RACK: usize = RACKS;
-/// Its machines beside the first. No fault strikes the first, because the empty rack could not boot.
+/// The machines of [`GUEST_RACK`] beside the first. No fault strikes the first, because the empty rack could not boot.
 const GUESTS: usize = 3;
 /// The images that one machine runs.
 pub(super) const RARE: [&str; 2] = ["login", "gpu"];
@@ -93,7 +93,7 @@ impl World {
             SPARE => home.build(image, Sizes::root(12 << 10)),
             _ => home.build(image, Sizes::root(2 << 10)),
         }?;
-        check_said(self)?;
+        check_last_output(self)?;
         Ok(version)
     }
 

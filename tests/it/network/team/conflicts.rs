@@ -10,7 +10,7 @@ use testkit::operator::{Operator, each};
 
 fn versions(operator: &Operator) -> anyhow::Result<Vec<String>> {
     let mut versions: Vec<String> =
-        each(&operator.json("image ls")?).map(|it| text(&it["version"])).collect();
+        each(&operator.json("image ls")?).map(|version| text(&version["version"])).collect();
     versions.sort();
     Ok(versions)
 }
@@ -163,7 +163,10 @@ fn a_name_means_the_newest_version_on_a_computer_that_lacks_its_release() -> any
     assert_eq!(bob.json("image release node")?[0]["id"], newest);
     build(&bob)?;
     let listed = team.ann.wait("image ls", |all| each(all).count() == 4)?;
-    assert_eq!(each(&listed).map(|it| text(&it["version"])).collect::<Vec<_>>(), ["4", "3", "2", "1"]);
+    assert_eq!(
+        each(&listed).map(|version| text(&version["version"])).collect::<Vec<_>>(),
+        ["4", "3", "2", "1"]
+    );
     Ok(())
 }
 
@@ -183,8 +186,9 @@ fn a_removal_conflicts_with_a_release_and_a_removed_version_is_not_kept() -> any
     let _node = team.join(&bob)?;
 
     let conflicts = ann.wait("conflict ls", |all| each(all).count() == 2)?;
-    let about =
-        |subject: &str| each(&conflicts).find(|it| it["subject"] == subject).cloned().unwrap_or_default();
+    let about = |subject: &str| {
+        each(&conflicts).find(|conflict| conflict["subject"] == subject).cloned().unwrap_or_default()
+    };
     ann.done(&format!("conflict keep {}", text(&about("the version node@2")["lost"]["id"])))?;
     let exact = versions(ann)?.into_iter().find(|version| version.starts_with("2+")).unwrap_or_default();
     ann.done(&format!("image rm node@{exact}"))?;

@@ -16,12 +16,12 @@ fn marks_on_a_node_that_is_cut_off_do_not_undo_the_way_back() -> anyhow::Result<
     node.host.port().forward(false)?;
     team.ann.done("rollout back")?;
     for name in ["m2", "m3"] {
-        let said = bob.done(&format!("mark repair {name}"))?;
-        ensure!(said.contains(&format!("continues without {name}")), "{said}");
+        let messages = bob.done(&format!("mark repair {name}"))?;
+        ensure!(messages.contains(&format!("continues without {name}")), "{messages}");
     }
     node.host.port().forward(true)?;
 
-    let is_marked = |it: &&Value| it["state"] == "repair";
+    let is_marked = |machine: &&Value| machine["state"] == "repair";
     team.wait_on(&team.machines[0], "status", |status| {
         each(&status["machines"]).filter(is_marked).count() == 2
     })?;

@@ -26,7 +26,7 @@ fn a_plan_names_the_program_that_logind_lets_block_a_shutdown() -> anyhow::Resul
     shell.args(["unshare", "--pid", "--fork", "--kill-child", "sh", "-c", INHIBIT]);
     let _inhibitor = machine.host.spawn("inhibitor", &mut shell)?;
 
-    let planned = team.ann.wait("reboot m1 --dry-run", |it| it["plan"]["busy"]["m1"].is_string())?;
+    let planned = team.ann.wait("reboot m1 --dry-run", |answer| answer["plan"]["busy"]["m1"].is_string())?;
     has(&planned["plan"]["busy"]["m1"].to_string(), &["inhibits a shutdown: backup (copying)"]);
     Ok(())
 }

@@ -32,8 +32,8 @@ fn propose(site: &Site, words: &str) -> anyhow::Result<Output> {
 /// Proposes a command, and checks its exit status and its messages.
 fn expect(site: &Site, command: &str, status: i32, words: &str) -> anyhow::Result<()> {
     let output = propose(site, command)?;
-    let said = String::from_utf8(output.stderr)?;
-    ensure!(output.status.code() == Some(status) && said.contains(words), "{command}: {said}");
+    let messages = String::from_utf8(output.stderr)?;
+    ensure!(output.status.code() == Some(status) && messages.contains(words), "{command}: {messages}");
     Ok(())
 }
 

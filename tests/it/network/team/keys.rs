@@ -58,14 +58,17 @@ fn a_revocation_keeps_orders_reasons_and_the_log() -> anyhow::Result<()> {
     ann.done("key revoke operator --yes")?;
 
     let explain = |name: &str, field: &str, wanted: &str| {
-        team.wait_on(&team.machines[1], &format!("explain {name}"), |it| {
-            it["machine"][field].to_string().contains(wanted)
+        team.wait_on(&team.machines[1], &format!("explain {name}"), |explanation| {
+            explanation["machine"][field].to_string().contains(wanted)
         })
     };
     explain("m2", "mark", "root")?;
     explain("m2", "mark", "ticket 4711")?;
     explain("m1", "next_boot", "memtest")?;
     let log = ann.json("log")?;
-    ensure!(each(&log).any(|it| it["operator"] == "operator" && it["message"] == "the fan"), "{log}");
+    ensure!(
+        each(&log).any(|entry| entry["operator"] == "operator" && entry["message"] == "the fan"),
+        "{log}"
+    );
     Ok(())
 }

@@ -49,7 +49,7 @@ fn add_machine_in_repair(site: &Site) -> anyhow::Result<()> {
     let machine = site.boot("n2", 12)?;
     site.run("mark repair n2")?;
     machine.power_off()?;
-    site.explains("n2", |it| it["up"] != true).map(drop)
+    site.explains("n2", |machine| machine["up"] != true).map(drop)
 }
 
 /// Runs a shell command as a CI job does: without a terminal.
@@ -107,8 +107,8 @@ fn the_script_with_a_key_deploys_a_commit() -> anyhow::Result<()> {
     wait_for_secret(&machine)?;
     assert_eq!(site.operator.json("rollout status")?[0]["rollout"]["action"], "finished");
     let log = site.operator.json("log")?;
-    let of_commit = each(&log).filter(|it| it["message"] == format!("{commit} Add a token"));
-    let commands: Vec<String> = of_commit.map(|it| text(&it["command"])).collect();
+    let of_commit = each(&log).filter(|entry| entry["message"] == format!("{commit} Add a token"));
+    let commands: Vec<String> = of_commit.map(|entry| text(&entry["command"])).collect();
     assert_eq!(commands, ["rollout finish", "rollout start", "image build", "config set", "config set"]);
     site.run("hardware")?;
     ensure!(site.run("hardware n2").is_err(), "a machine that is off has reported its hardware");
@@ -123,9 +123,9 @@ fn the_script_with_a_key_signs_neither_an_old_commit_nor_files_that_the_image_ca
     let log = site.operator.json("log")?;
     let stops = |words: &str| {
         let output = job(&site, &format!("{DEPLOY} --fast {PARTS}"));
-        let said = String::from_utf8(output.stderr)?;
-        ensure!(!output.status.success() && said.contains(words), "{said}");
-        ensure!(site.operator.json("log")? == log, "it has signed something: {said}");
+        let messages = String::from_utf8(output.stderr)?;
+        ensure!(!output.status.success() && messages.contains(words), "{messages}");
+        ensure!(site.operator.json("log")? == log, "it has signed something: {messages}");
         Ok(())
     };
     let older = push(&site, "Add a token")?;
@@ -158,13 +158,13 @@ fn a_replacement_gets_its_encrypted_file() -> anyhow::Result<()> {
     ensure!(job(&site, &format!("bootfabric config set {options}")).status.success());
     wait_for_secret(&old)?;
     old.power_off()?;
-    site.explains("n1", |it| it["up"] != true)?;
+    site.explains("n1", |machine| machine["up"] != true)?;
 
     let (output, new) = std::thread::scope(|scope| {
         let words = format!("bootfabric config replace n1 52:54:00:00:00:21 {options} --timeout 60");
         let site = &site;
         let replace = scope.spawn(move || job(site, &words));
-        let new = site.boot_stranger("spare", 21);
+        let new = site.boot_unadmitted("spare", 21);
         (replace.join().unwrap(), new)
     });
     ensure!(output.status.success(), "{}", String::from_utf8_lossy(&output.stderr));

@@ -99,7 +99,10 @@ fn a_person_approves_what_a_computer_without_a_fabric_has_proposed() -> anyhow::
         ann.done("approve proposal --yes")?;
     }
     let versions = ann.json("image ls")?;
-    ensure!(each(&versions).all(|it| it["version"] == "2" && it["complete"] == true), "{versions}");
+    ensure!(
+        each(&versions).all(|version| version["version"] == "2" && version["complete"] == true),
+        "{versions}"
+    );
     let log = ann.printed("log")?;
     assert_eq!(log.matches(" for bob@").count(), 6, "{log}");
     ensure!(log.contains("g1 marked repair (a b) \"Why\""), "{log}");
@@ -133,12 +136,12 @@ fn a_damaged_or_outdated_proposal_changes_nothing() -> anyhow::Result<()> {
     ann.done("config set cluster --yes")?;
     is_refused(&ann, "--yes", "outdated", "would undo changes")?;
 
-    let said = |words| String::from_utf8(try_to_propose(&ann, words).stderr).unwrap();
-    ensure!(said("config set cluster").contains("exists and may be a placeholder"));
+    let messages = |words| String::from_utf8(try_to_propose(&ann, words).stderr).unwrap();
+    ensure!(messages("config set cluster").contains("exists and may be a placeholder"));
     fs::write(ann.path("proposal"), CLUSTER)?;
-    ensure!(said("mark off g1").contains("is no proposal, so it was not replaced"));
+    ensure!(messages("mark off g1").contains("is no proposal, so it was not replaced"));
     fs::remove_file(ann.path("proposal"))?;
-    ensure!(said("config set proposed --secret-command 'cat {name}'").contains("up to the approver"));
+    ensure!(messages("config set proposed --secret-command 'cat {name}'").contains("up to the approver"));
     Ok(())
 }
 
@@ -279,8 +282,8 @@ fn soak_a_sender_that_stalls_is_cut_off() -> anyhow::Result<()> {
     let mut child = approve.stdin(Stdio::piped()).stderr(Stdio::piped()).spawn()?;
     let mut input = child.stdin.take().unwrap();
     input.write_all(&whole[..whole.len() - 1])?;
-    let said = String::from_utf8(child.wait_with_output()?.stderr)?;
-    ensure!(said.contains("has stalled"), "{said}");
+    let messages = String::from_utf8(child.wait_with_output()?.stderr)?;
+    ensure!(messages.contains("has stalled"), "{messages}");
     assert_eq!(ann.json("log --refused")?[0]["command"], "config set");
     Ok(())
 }

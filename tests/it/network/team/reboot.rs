@@ -76,7 +76,7 @@ fn the_monthly_update_is_rolled_out_and_taken_back_and_old_versions_are_removed(
     }
     follow_update(&site, "image keep")?;
     let versions = site.operator.json("image ls")?;
-    let mut kept: Vec<String> = each(&versions).map(|it| text(&it["version"])).collect();
+    let mut kept: Vec<String> = each(&versions).map(|version| text(&version["version"])).collect();
     kept.sort();
     assert_eq!(kept, ["1", "2", "4", "5", "6"]);
     Ok(())
@@ -166,7 +166,7 @@ fn a_reboot_refuses_machines_that_are_off_or_in_a_rollout() -> anyhow::Result<()
     ann.done(&format!("{START} node@2"))?;
     ensure!(refused(ann, "reboot m2 --yes", "failed")?.contains("is not finished"));
     team.machines[2].host.port().down()?;
-    ann.wait("explain m3", |it| it["machine"]["up"] != true)?;
+    ann.wait("explain m3", |explanation| explanation["machine"]["up"] != true)?;
     ensure!(refused(ann, "reboot m3 --yes", "failed")?.contains("do not run a node"));
     Ok(())
 }

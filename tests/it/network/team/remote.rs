@@ -24,7 +24,7 @@ const NAT: &str = "add table ip nat; add chain ip nat out { type nat hook postro
                    add rule ip nat out oifname eth0 masquerade";
 
 /// A colleague's computer in a network without DHCP, whose router also reaches the machine `m1`.
-struct House {
+struct RemoteNetwork {
     bob: Operator,
     laptop: Host,
     gateway: Host,
@@ -42,7 +42,7 @@ fn is_answered(farm: &Farm, client: u8) -> anyhow::Result<bool> {
     Ok(farm.within(RETRY).any(|reply| reply.xid == u32::from(client)))
 }
 
-impl House {
+impl RemoteNetwork {
     fn new(name: &'static str) -> anyhow::Result<Option<Self>> {
         let Some(team) = Team::with_machines(name, 1)? else { return Ok(None) };
         let bob = colleague(&team.ann, "bob")?;
@@ -71,15 +71,15 @@ impl House {
     }
 
     fn wait_for_machine(&self) -> anyhow::Result<()> {
-        let is_online = |it: &serde_json::Value| it["name"] == "m1" && it["online"] == true;
+        let is_online = |machine: &serde_json::Value| machine["name"] == "m1" && machine["online"] == true;
         self.bob.wait("status", |status| each(&status["machines"]).any(is_online)).map(drop)
     }
 }
 
 #[test]
 fn an_operator_behind_a_tunnel_and_nat_commands_the_fabric() -> anyhow::Result<()> {
-    let Some(house) = House::new("tunnel")? else { return Ok(()) };
-    let House { bob, laptop, team, .. } = &house;
+    let Some(house) = RemoteNetwork::new("tunnel")? else { return Ok(()) };
+    let RemoteNetwork { bob, laptop, team, .. } = &house;
     house.start_tunnel()?;
     let refusal = bob.command_on(laptop, "up --interface tun0").output()?;
     insta::assert_snapshot!(
@@ -119,8 +119,8 @@ fn an_operator_behind_a_tunnel_and_nat_commands_the_fabric() -> anyhow::Result<(
 
 #[test]
 fn up_boots_nobody_on_a_foreign_link_unless_no_machine_answers() -> anyhow::Result<()> {
-    let Some(house) = House::new("foreign-link")? else { return Ok(()) };
-    let House { bob, laptop, team, .. } = &house;
+    let Some(house) = RemoteNetwork::new("foreign-link")? else { return Ok(()) };
+    let RemoteNetwork { bob, laptop, team, .. } = &house;
     ip(laptop, &format!("route add default via {GATEWAY}"))?;
     let neighbour = team.link.lab.host_at("neighbour", "192.168.178.30/24".parse()?, &house.switch)?;
     let farm = Farm::new(&neighbour)?;

@@ -31,7 +31,7 @@ fn a_machine_that_is_replaced_after_a_reboot_holds_up_no_rollout() -> anyhow::Re
         let words = format!("config replace n2 {NEW} configuration --yes --timeout 60");
         let operator = &site.operator;
         let replace = scope.spawn(move || operator.done(&words));
-        let new = site.boot_stranger("spare", 22);
+        let new = site.boot_unadmitted("spare", 22);
         (replace.join().unwrap(), new)
     });
     let _new = new?;

@@ -35,10 +35,13 @@ fn race(operator: &Operator) -> anyhow::Result<()> {
             serde_json::from_slice::<serde_json::Value>(&output.stdout).unwrap()
         };
         let results = std::thread::scope(|scope| {
-            [0, 1, 2].map(|it| scope.spawn(move || job(it))).map(|it| it.join().unwrap())
+            [0, 1, 2].map(|number| scope.spawn(move || job(number))).map(|thread| thread.join().unwrap())
         });
-        let (done, failed): (Vec<_>, Vec<_>) = results.iter().partition(|it| it["set"] == true);
-        ensure!(done.len() == 1 && failed.iter().all(|it| it["error"]["kind"] == "outdated"), "{results:?}");
+        let (done, failed): (Vec<_>, Vec<_>) = results.iter().partition(|result| result["set"] == true);
+        ensure!(
+            done.len() == 1 && failed.iter().all(|result| result["error"]["kind"] == "outdated"),
+            "{results:?}"
+        );
         assert_eq!(done[0]["id"], operator.json("config check job0.toml")?["id"]);
     }
     assert_eq!(each(&operator.json("conflict ls")?).count(), 0);
@@ -75,8 +78,8 @@ fn a_script_can_refuse_to_undo_another_keys_change() -> anyhow::Result<()> {
         let active = operator.json("config check old.toml")?["generation"].clone();
         let why = refused(&operator, "config set old.toml --yes --no-undo", "outdated")?;
         ensure!(why.contains("`bob`") && why.ends_with(&format!("--parent {active}")), "{why}");
-        let said = set(&operator, "pulled.toml", &format!("{latest}all.vars.more = 1\n"))?;
-        ensure!(!said.contains("undo"), "{said}");
+        let messages = set(&operator, "pulled.toml", &format!("{latest}all.vars.more = 1\n"))?;
+        ensure!(!messages.contains("undo"), "{messages}");
         let active = operator.json("config check old.toml")?["generation"].clone();
         operator.done(&format!("config set old.toml --yes --parent {active}"))?;
     }
@@ -102,17 +105,17 @@ fn a_change_names_the_machines_whose_version_address_or_secrets_it_changes() -> 
         json!([{ "machines": ["m1"], "unlisted": false, "old": ["node@2"], "new": ["node@1"] }])
     );
     let unconfirmed = ann.run("config set cluster.toml");
-    let said = String::from_utf8(unconfirmed.stderr)?;
+    let messages = String::from_utf8(unconfirmed.stderr)?;
     for line in [
         "next boot of m1: node@1 (was node@2)",
         "hardware of m1: 02:00:00:00:09:02 (was 02:00:00:00:09:01)",
         "fixed address of m1: 10.77.0.12 (was 10.77.0.11)",
     ] {
-        ensure!(said.contains(line) && !unconfirmed.status.success(), "{said}");
+        ensure!(messages.contains(line) && !unconfirmed.status.success(), "{messages}");
     }
     fs::write(ann.path("cluster.toml"), cluster("compute", 1).replace("09:01", "09:02"))?;
-    let said = String::from_utf8(ann.run("config set cluster.toml").stderr)?;
-    ensure!(said.contains("1 machine changes: m1"), "a new NIC is a change of its machine: {said}");
+    let messages = String::from_utf8(ann.run("config set cluster.toml").stderr)?;
+    ensure!(messages.contains("1 machine changes: m1"), "a new NIC is a change of its machine: {messages}");
 
     let (_directory, private) = fabric("--private")?;
     let text = format!("{MACHINES}node.n1.files.'/k'.secret = 'one'\nnode.n2.files.'/k'.secret = 'two'\n");
@@ -134,8 +137,8 @@ fn a_pin_does_not_follow_a_version_that_was_built_again_until_it_is_set_again() 
     operator.done("image rm node@2 --force")?;
     build(&operator)?;
     assert!(!is_booted()?);
-    let said = set(&operator, "cluster.toml", pin)?;
-    ensure!(said.contains("next boot of n1: node@2 (was nothing)") && is_booted()?, "{said}");
+    let messages = set(&operator, "cluster.toml", pin)?;
+    ensure!(messages.contains("next boot of n1: node@2 (was nothing)") && is_booted()?, "{messages}");
     Ok(())
 }
 
@@ -200,10 +203,10 @@ fn the_log_has_the_last_commands_and_all_that_is_in_force() -> anyhow::Result<()
         ensure!(operator.run(&words).status.success(), "{words}");
     }
     let log = operator.json("log")?;
-    let numbers = each(&log).filter_map(|it| text(&it["message"]).split(' ').next()?.parse().ok());
+    let numbers = each(&log).filter_map(|entry| text(&entry["message"]).split(' ').next()?.parse().ok());
     assert_eq!(numbers.take(50).collect::<Vec<u32>>(), (20..70).rev().collect::<Vec<_>>());
     for what in ["n[1-2] marked repair (fans)", "configuration 3 (", "node@1+"] {
-        ensure!(each(&log).any(|it| text(&it["what"]).contains(what)), "no `{what}` in {log}");
+        ensure!(each(&log).any(|entry| text(&entry["what"]).contains(what)), "no `{what}` in {log}");
     }
     Ok(())
 }

@@ -147,8 +147,8 @@ fn site(name: &'static str, number: usize) -> anyhow::Result<Option<Site>> {
     site.up()?;
     // The files may undo the proposer's own changes, and those of nobody else.
     let first = Attempt { lines: "group.gpu.vars.first = 1".into(), files: Vec::new(), options: Vec::new() };
-    let (status, said) = first.send(&site)?;
-    ensure!(status == Some(0), "{said}");
+    let (status, messages) = first.send(&site)?;
+    ensure!(status == Some(0), "{messages}");
     Ok(Some(site))
 }
 
@@ -166,13 +166,13 @@ fn no_proposals_tell_two_fabrics_apart_that_differ_in_secrets_outside_of_the_pol
     for _ in 0..120 {
         let attempt = Attempt::draw(&mut rng);
         let [first, second] = sites.each_ref().map(|site| attempt.send(site));
-        let [first, second] =
-            [first?, second?].map(|(status, said)| (status, accidental.replace_all(&said, "_").into_owned()));
+        let [first, second] = [first?, second?]
+            .map(|(status, messages)| (status, accidental.replace_all(&messages, "_").into_owned()));
         assert_eq!(first, second, "SEED={seed}: {attempt:?}");
-        let (status, said) = first;
+        let (status, messages) = first;
         ensure!(
-            !said.contains(|letter: char| letter.is_control() && letter != '\n'),
-            "{attempt:?}: {said:?}"
+            !messages.contains(|letter: char| letter.is_control() && letter != '\n'),
+            "{attempt:?}: {messages:?}"
         );
         *(if status == Some(0) { &mut approved } else { &mut refused }) += 1;
     }

@@ -143,7 +143,8 @@ impl World {
             return;
         }
         let read = publication.heads.iter().map(|signed| DatedHead::read(signed).unwrap());
-        let is_mark = publication.heads.iter().any(|it| DatedHead::read(it).unwrap().head.kind() == "mark");
+        let is_mark =
+            publication.heads.iter().any(|bytes| DatedHead::read(bytes).unwrap().head.kind() == "mark");
         // Only the name decides here: the checks must not believe what a head says about itself.
         let is_meant = |head: &Head| match head.kind() {
             "log" => false,
@@ -253,20 +254,27 @@ impl World {
         for number in knows {
             let command = &self.commands[*number];
             for head in &command.decided {
-                let decides_too = |other: &Command| other.decided.iter().any(|it| it.name == head.name);
+                let decides_too =
+                    |other: &Command| other.decided.iter().any(|decision| decision.name == head.name);
                 let others =
                     || knows.iter().map(|other| &self.commands[*other]).filter(|other| decides_too(other));
                 // A skip keeps the decision before it in force, and so does a command with the same effect.
                 let follows = |signed: &[u8]| {
-                    let is_skip = |it: &&Command| !decides_too(it) && it.knew.contains(number);
-                    self.commands.iter().filter(is_skip).any(|it| it.signed.iter().any(|own| own == signed))
+                    let is_skip = |command: &&Command| !decides_too(command) && command.knew.contains(number);
+                    self.commands
+                        .iter()
+                        .filter(is_skip)
+                        .any(|command| command.signed.iter().any(|own| own == signed))
                 };
                 let mut kept = heads.get(&head.name).into_iter().chain(heads.lost_of(&head.name));
-                let is_kept = kept.any(|it| it.head.target == head.target || follows(&it.bytes));
+                let is_kept = kept.any(|dated| dated.head.target == head.target || follows(&dated.bytes));
                 let is_replaced = others().any(|other| other.knew.contains(number));
                 let is_repeated = others().any(|other| {
                     other.change != command.change
-                        && other.decided.iter().any(|it| it.name == head.name && it.target == head.target)
+                        && other
+                            .decided
+                            .iter()
+                            .any(|decision| decision.name == head.name && decision.target == head.target)
                 });
                 assert!(
                     is_kept || is_replaced || is_repeated,

@@ -102,9 +102,9 @@ impl<'a> Proposer<'a> {
     fn refused(&self, line: &str, words: &str) -> anyhow::Result<()> {
         let log = self.site.operator.json("log")?;
         let output = self.job(line);
-        let said = String::from_utf8(output.stderr)?;
-        ensure!(output.status.code() == Some(1) && said.contains(words), "{line}: {said}");
-        ensure!(self.site.operator.json("log")? == log, "it has signed something: {said}");
+        let messages = String::from_utf8(output.stderr)?;
+        ensure!(output.status.code() == Some(1) && messages.contains(words), "{line}: {messages}");
+        ensure!(self.site.operator.json("log")? == log, "it has signed something: {messages}");
         Ok(())
     }
 
@@ -155,7 +155,9 @@ fn the_script_of_the_guide_deploys_through_sshd_without_a_key() -> anyhow::Resul
         scope.spawn(|| site.run("reboot n1 --yes --no-wait"));
         site.reboot_when_asked(machine)
     })?;
-    site.operator.wait("rollout status", |it| each(it).all(|it| it["machines"][0]["state"] == "healthy"))?;
+    site.operator.wait("rollout status", |rollouts| {
+        each(rollouts).all(|rollout| rollout["machines"][0]["state"] == "healthy")
+    })?;
 
     let with_token = format!("{CLUSTER}group.gpu.files.'/etc/token'.encrypted = 'gpu/token'\n");
     let commit = job.push(&with_token, "Add a token")?;
@@ -177,9 +179,9 @@ fn the_script_of_the_guide_deploys_through_sshd_without_a_key() -> anyhow::Resul
     assert_eq!(fs::read_to_string(machine.root.join("etc/token"))?, "the secret cluster/gpu/token\n");
     assert_eq!(site.operator.json("rollout status --group gpu")?[0]["rollout"]["action"], "finished");
     let log = site.operator.json("log")?;
-    let of_job =
-        each(&log).filter(|it| it["proposer"] == "ci" && it["message"] == format!("{commit} Add a token"));
-    let commands: Vec<String> = of_job.map(|it| text(&it["command"])).collect();
+    let of_job = each(&log)
+        .filter(|entry| entry["proposer"] == "ci" && entry["message"] == format!("{commit} Add a token"));
+    let commands: Vec<String> = of_job.map(|entry| text(&entry["command"])).collect();
     assert_eq!(commands, ["rollout start", "rollout start", "image build", "config set", "config set"]);
 
     // The job may take its own change back. The approver ends the waves although the connection is lost.
@@ -188,7 +190,7 @@ fn the_script_of_the_guide_deploys_through_sshd_without_a_key() -> anyhow::Resul
         "bootfabric config set cluster --propose revert; ssh -T root@head <revert 2>said & \
          until grep -q interrupt said; do kill -0 $!; sleep 0.05; done; kill $!",
     )?;
-    let has_ended = |log: &Value| each(log).filter(|it| it["proposer"] == "ci").count() == 7;
+    let has_ended = |log: &Value| each(log).filter(|entry| entry["proposer"] == "ci").count() == 7;
     eventually("the end of the waves", 3 * TIMEOUT, || site.operator.json("log").ok().filter(has_ended))?;
     eventually("the token is gone", TIMEOUT, || (!machine.root.join("etc/token").exists()).then_some(()))?;
     Ok(())
@@ -255,10 +257,10 @@ fn the_person_on_call_of_the_guide_marks_and_reboots() -> anyhow::Result<()> {
     let in_shell = person.job(&propose("mark clear n1 --message '`touch ran`'"));
     ensure!(in_shell.status.code() == Some(64) && !site.operator.path("ran").exists(), "{in_shell:?}");
     fs::write(&keys, forced)?;
-    site.explains("n1", |it| it["mark"]["reason"] == "ECC errors")?;
+    site.explains("n1", |machine| machine["mark"]["reason"] == "ECC errors")?;
     person.done(&propose("mark clear n1"))?;
 
-    let (said, machine) = std::thread::scope(|scope| {
+    let (messages, machine) = std::thread::scope(|scope| {
         let reboot = scope.spawn(|| person.done(&reboot.replace("n08", "n1")));
         let machine = site.reboot_when_asked(machine);
         if machine.is_err() {
@@ -266,7 +268,7 @@ fn the_person_on_call_of_the_guide_marks_and_reboots() -> anyhow::Result<()> {
         }
         (reboot.join().unwrap(), machine)
     });
-    assert_eq!(said?.lines().last(), Some("rebooted and healthy: n1"));
+    assert_eq!(messages?.lines().last(), Some("rebooted and healthy: n1"));
     ensure!(site.run("log")?.contains("for on-call"));
     machine.map(drop)
 }

@@ -98,9 +98,9 @@ fn an_undo_restores_the_subnet_and_an_encrypted_file() -> anyhow::Result<()> {
     assert_eq!(ann.json("config set cluster.toml --yes")?["set"], true);
     fs::remove_file(ann.path("token"))?;
 
-    let said = ann.done("config undo --yes")?;
-    has(&said, &["from 10.0.0.0/8 to 10.77.0.0/22", "secrets change for n1"]);
-    has(&said, &[&format!("returning to configuration {} ", first["generation"])]);
+    let messages = ann.done("config undo --yes")?;
+    has(&messages, &["from 10.0.0.0/8 to 10.77.0.0/22", "secrets change for n1"]);
+    has(&messages, &[&format!("returning to configuration {} ", first["generation"])]);
     ann.done("config get now")?;
     assert_eq!(fs::read_to_string(ann.path("now/token"))?, "the first token");
     for object in fs::read_dir(ann.path("home/store/objects"))? {
@@ -121,7 +121,8 @@ fn admissions_do_not_push_a_change_out_of_the_history() -> anyhow::Result<()> {
     let ann = alone(&link.lab.directory().join("ann"), "--private")?;
     let host = |number: u8| link.host(&format!("n{number}"), &format!("10.77.0.{number}/22"));
     let hosts = (10..27).map(host).collect::<anyhow::Result<Vec<_>>>()?;
-    let nodes: String = hosts.iter().map(|it| format!("node.{}.mac = '{}'\n", it.name(), it.mac())).collect();
+    let nodes: String =
+        hosts.iter().map(|host| format!("node.{}.mac = '{}'\n", host.name(), host.mac())).collect();
     let text = |zone| format!("{nodes}all.files.'/etc/token'.encrypted = 'token'\nall.timezone = '{zone}'\n");
     ann.write("token", "chestnut");
     set(&ann, &text("UTC"))?;

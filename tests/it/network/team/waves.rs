@@ -42,9 +42,11 @@ fn a_colleague_finishes_waves() -> anyhow::Result<()> {
     let bob = colleague(ann, "bob")?;
     write(&team, ann, "first")?;
     let go = ann.path("go");
-    let said = ann.done(&format!("{WAVES} --no-wait --drain 'test -e {} || exit 75'", go.display()))?;
-    ensure!(said.contains("waves on m[1-3]"), "{said}");
-    ann.wait("rollout log", |all| each(&all[0]["machines"]).all(|it| it["round"].as_u64() > Some(0)))?;
+    let messages = ann.done(&format!("{WAVES} --no-wait --drain 'test -e {} || exit 75'", go.display()))?;
+    ensure!(messages.contains("waves on m[1-3]"), "{messages}");
+    ann.wait("rollout log", |all| {
+        each(&all[0]["machines"]).all(|machine| machine["round"].as_u64() > Some(0))
+    })?;
     team.origin.process.kill()?;
     fs::write(go, "")?;
     team.wait_on(&team.machines[2], "rollout log", are_all_healthy)?;

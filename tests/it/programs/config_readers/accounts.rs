@@ -81,7 +81,7 @@ fn accounts_are_consistent_and_only_admins_without_a_password_need_none() -> any
     let mut expected = vec!["locked".to_owned()];
     for bits in 0..1 << fields.len() {
         let chosen: Vec<_> =
-            (0..).zip(fields).filter(|(bit, _)| bits >> bit & 1 == 1).map(|(_, it)| it).collect();
+            (0..).zip(fields).filter(|(bit, _)| bits >> bit & 1 == 1).map(|(_, field)| field).collect();
         all += &format!(", 'u.{bits:02}-x' = {{{}}}", chosen.join(", "));
         expected.extend((bits & 3 == 1).then(|| format!("u.{bits:02}-x")));
     }

@@ -70,9 +70,9 @@ fn changes_by_hand_are_shown_outlast_the_node_and_are_repaired_by_the_same_files
     assert!(!text.contains("nut") && !text.contains("counter"), "{text}");
 
     let file = machine.root.with_file_name("cluster.toml");
-    let said = printed(machine.config(&["set", "--yes"]).arg(file))?;
+    let messages = printed(machine.config(&["set", "--yes"]).arg(file))?;
     has(
-        &said,
+        &messages,
         &["this overwrites what was changed on n1: /data, /etc/munge.key, /etc/slurm.conf", "is active"],
     );
     printed(&mut machine.config(&["status", "--wait"]))?;

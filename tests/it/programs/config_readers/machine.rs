@@ -94,7 +94,7 @@ impl Machine {
         Self::boot_in(link, &home, files).map(Some)
     }
 
-    /// The same in the fabric whose operator has the directory `home`.
+    /// Starts a machine as [`Self::boot`] does, in the fabric whose operator has the directory `home`.
     pub(super) fn boot_in(
         link: Link,
         home: &Path,
@@ -175,8 +175,10 @@ impl Machine {
             serde_json::from_slice::<Value>(&output.unwrap_or_default()).unwrap_or_default()["machines"][0]
                 .clone()
         };
-        let is_it =
-            |it: Value| it["state"] == state && it["problem"].as_str().is_some_and(|it| it.contains(words));
+        let is_it = |machine: Value| {
+            machine["state"] == state
+                && machine["problem"].as_str().is_some_and(|problem| problem.contains(words))
+        };
         eventually(state, TIMEOUT, || is_it(shown()).then_some(()))
             .with_context(|| format!("{words:?} in {}: {}", shown(), self.agent.describe()))
     }
@@ -199,7 +201,9 @@ impl Machine {
 
     /// Waits until the operator's node lists the machine as running.
     pub(super) fn wait_until_running(&self) -> anyhow::Result<()> {
-        let runs = |it: &Value| it["name"] == "n1" && it["stage"] == "running" && it["online"] == true;
+        let runs = |machine: &Value| {
+            machine["name"] == "n1" && machine["stage"] == "running" && machine["online"] == true
+        };
         eventually("the machine runs", TIMEOUT, || {
             status(&self.origin).ok()?["machines"].as_array()?.iter().any(runs).then_some(())
         })
@@ -214,8 +218,9 @@ impl Machine {
     pub(super) fn jobs(&self) -> anyhow::Result<Vec<String>> {
         let calls = self.read("/run/calls").replace("--no-block ", "").replace("-- ", "");
         fs::write(self.path("/run/calls"), "")?;
-        let is_job =
-            |line: &&str| ["start", "stop", "restart", "try-restart"].iter().any(|it| line.starts_with(it));
+        let is_job = |line: &&str| {
+            ["start", "stop", "restart", "try-restart"].iter().any(|verb| line.starts_with(verb))
+        };
         let mut jobs: Vec<String> = calls.lines().filter(is_job).map(str::to_owned).collect();
         jobs.sort();
         Ok(jobs)

@@ -53,8 +53,8 @@ fn requested_reboot(machine: &Machine) -> anyhow::Result<String> {
 #[test]
 fn the_next_root_starts_the_new_version_without_a_download() -> anyhow::Result<()> {
     let Some((operator, machine)) = boot("soft", &[("/usr/bin/htop", "new")])? else { return Ok(()) };
-    let said = roll_out(&machine)?;
-    ensure!(!said.contains("through their firmware"), "{said}");
+    let messages = roll_out(&machine)?;
+    ensure!(!messages.contains("through their firmware"), "{messages}");
     assert_eq!(requested_reboot(&machine)?, "soft-reboot", "{}", machine.agent.describe());
 
     // systemd needs a mount point with an os-release, and executes `/sbin/init` if it finds no systemd there.
@@ -81,8 +81,11 @@ fn the_next_root_starts_the_new_version_without_a_download() -> anyhow::Result<(
 fn a_version_with_other_options_of_modules_boots_through_the_firmware() -> anyhow::Result<()> {
     let options = ("/etc/modprobe.d/net.conf", "options virtio_net napi_weight=32\n");
     let Some((_, machine)) = boot("soft-refused", &[options])? else { return Ok(()) };
-    let said = roll_out(&machine)?;
-    ensure!(said.contains("through their firmware") && said.contains("/etc/modprobe.d"), "{said}");
+    let messages = roll_out(&machine)?;
+    ensure!(
+        messages.contains("through their firmware") && messages.contains("/etc/modprobe.d"),
+        "{messages}"
+    );
     assert_eq!(requested_reboot(&machine)?, "reboot");
     ensure!(!machine.mounted("/run/nextroot").exists());
     let is_explained = |event: &Event| {

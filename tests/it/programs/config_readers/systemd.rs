@@ -83,7 +83,7 @@ fn units_get_the_links_that_systemctl_makes() -> anyhow::Result<()> {
     let trial = tempfile::tempdir()?;
     put(trial.path(), &image)?;
     let (mut valid, invalid): (Vec<_>, Vec<_>) =
-        units.into_iter().partition(|it| systemctl(trial.path(), "enable", it));
+        units.into_iter().partition(|unit| systemctl(trial.path(), "enable", unit));
     let problems = machine.apply(&entries(&invalid, "enabled"))?;
     let unreported: Vec<_> = invalid.iter().filter(|unit| !problems.concat().contains(*unit)).collect();
     assert!(invalid.len() > 3 && unreported.is_empty(), "{unreported:?} in {problems:#?}");
@@ -148,8 +148,9 @@ fn services_wait_for_mounts_and_the_boot_survives_without_them() -> anyhow::Resu
         let unit = std::fs::read_to_string(units.path().join(name))?;
         let before: Vec<&str> = unit.lines().filter_map(|line| line.strip_prefix("Before=")).collect();
         assert_eq!(before, Vec::from_iter(target.map(|target| format!("{target}-fs.target"))), "{point}");
-        let is_in =
-            |kind| ["local", "remote"].map(|it| units.path().join(format!("{it}-fs.target.{kind}/{name}")));
+        let is_in = |kind| {
+            ["local", "remote"].map(|scope| units.path().join(format!("{scope}-fs.target.{kind}/{name}")))
+        };
         assert!(is_in("wants").iter().any(|link| link.is_symlink()), "{point}");
         assert!(!is_in("requires").iter().any(|link| link.is_symlink()), "{point}");
         assert!(jobs.contains(&format!("start {name}")), "{name} in {jobs:?}");
@@ -186,7 +187,7 @@ fn filesystems_of_the_kernel_get_their_options_without_an_unmount() -> anyhow::R
 #[test]
 fn kernel_parameters_have_the_same_values_after_a_change_and_after_a_boot() -> anyhow::Result<()> {
     let image = ["/etc/sysctl.d/99-sysctl.conf", "/etc/sysctl.d/99-zz.conf"]
-        .map(|it| (it, "net.ipv4.ip_default_ttl=9\n"));
+        .map(|path| (path, "net.ipv4.ip_default_ttl=9\n"));
     let Some(machine) = Machine::boot("sysctl", &image)? else { return Ok(()) };
     machine.host.namespace().ip(&["link", "add", "v.1", "type", "veth", "peer", "name", "v.2"])?;
     let parameters = [

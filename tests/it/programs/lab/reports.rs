@@ -103,7 +103,7 @@ fn a_rollout_shows_why_its_health_command_fails_and_waits_while_the_operator_is_
     };
     eventually("the rollout ends", 2 * TIMEOUT, ends).unwrap();
     let output = waiting.wait_with_output().unwrap();
-    let said = String::from_utf8_lossy(&output.stdout) + String::from_utf8_lossy(&output.stderr);
-    assert!(output.status.success() && said.contains("disk22 is missing"), "{said}");
-    assert!(said.contains("reaches no other node") && !said.contains("rollout skip"), "{said}");
+    let messages = String::from_utf8_lossy(&output.stdout) + String::from_utf8_lossy(&output.stderr);
+    assert!(output.status.success() && messages.contains("disk22 is missing"), "{messages}");
+    assert!(messages.contains("reaches no other node") && !messages.contains("rollout skip"), "{messages}");
 }

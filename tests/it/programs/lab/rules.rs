@@ -108,12 +108,15 @@ fn a_person_and_a_pipeline_keep_the_rules_of_each_group_and_end_no_job() {
 
     propose("rollout start minimal@3");
     check_turns(&take_log(&lab));
-    assert_eq!(each(&json_of(&lab, "status")["machines"]).filter(|it| it["version"] == "3").count(), 6);
+    assert_eq!(
+        each(&json_of(&lab, "status")["machines"]).filter(|machine| machine["version"] == "3").count(),
+        6
+    );
 
     start_job(&lab);
     lab.0.write("cluster/cluster.toml", CLUSTER.replace("first", "second"));
-    let said = propose(&format!("config set {}", lab.0.path("cluster").display()));
-    has(&said, &["no drain, because nothing restarts"]);
+    let messages = propose(&format!("config set {}", lab.0.path("cluster").display()));
+    has(&messages, &["no drain, because nothing restarts"]);
     for group in ["s*", "g*", "c*"] {
         lab.done(&format!("exec {group} -- grep second /etc/motd"));
     }

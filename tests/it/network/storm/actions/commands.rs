@@ -4,7 +4,7 @@ use anyhow::{Context, ensure};
 
 use super::power::cycle;
 use super::victim;
-use crate::network::storm::checks::versions::check_said;
+use crate::network::storm::checks::versions::check_last_output;
 use crate::network::storm::world::{FOREIGN, PLAIN, RARE, SPARE, TRIAL, World};
 use testkit::site::DEADLINE;
 use testkit::site::{COMMON, Machine};
@@ -26,7 +26,7 @@ pub(super) fn release_next(world: &mut World, image: &str) -> anyhow::Result<()>
     let version = world.build(image)?;
     world.note(format!("the operator releases {version}"));
     world.site.home.release(&version)?;
-    check_said(world)
+    check_last_output(world)
 }
 
 /// Removes so many versions that the next command archives their names.
@@ -65,7 +65,7 @@ pub(super) fn roll_back(world: &mut World) -> anyhow::Result<bool> {
     let version = world.dice.pick(&older);
     world.note(format!("the operator goes back to {version}"));
     world.site.home.release(&version)?;
-    check_said(world)?;
+    check_last_output(world)?;
     Ok(true)
 }
 

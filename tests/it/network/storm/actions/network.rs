@@ -64,7 +64,8 @@ pub(super) fn nic_down(world: &mut World) -> anyhow::Result<bool> {
 pub(super) fn user_request(world: &mut World) -> anyhow::Result<bool> {
     let Some(name) = super::victim(world, Machine::is_healthy) else { return Ok(false) };
     let rack = world.site.machines[&name].rack;
-    let neighbours = world.workers_that(|it| it.rack == rack && it.name != name && it.is_healthy());
+    let neighbours =
+        world.workers_that(|machine| machine.rack == rack && machine.name != name && machine.is_healthy());
     let Some(neighbour) = neighbours.first().filter(|_| world.site.racks.network.has_ipv4()) else {
         return Ok(false);
     };

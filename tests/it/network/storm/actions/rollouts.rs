@@ -6,7 +6,7 @@
 use anyhow::{Context, ensure};
 use serde_json::Value;
 
-use crate::network::storm::checks::versions::{check_listings, check_said};
+use crate::network::storm::checks::versions::{check_last_output, check_listings};
 use crate::network::storm::world::{FOREIGN, GROUP, MEMBERS, World};
 use testkit::eventually;
 use testkit::operator::each;
@@ -37,7 +37,7 @@ pub(super) fn roll_out(world: &mut World) -> anyhow::Result<bool> {
             world.note(format!("the operator goes back to {old}"));
             super::team::mark_meanwhile(world, |world| {
                 world.site.home.tell(&format!("rollout back --group {group}"))?;
-                check_said(world)
+                check_last_output(world)
             })?;
             finish(world, group, old)
         }
@@ -77,7 +77,7 @@ fn old_version(world: &World, new: &Version) -> anyhow::Result<Version> {
 fn finish(world: &mut World, group: &str, version: Version) -> anyhow::Result<bool> {
     world.note(format!("the operator finishes the rollout of {group}"));
     world.site.home.finish(group, version)?;
-    check_said(world)?;
+    check_last_output(world)?;
     Ok(true)
 }
 
@@ -92,7 +92,7 @@ pub(super) fn release_for_all(world: &mut World) -> anyhow::Result<bool> {
 fn give_to_all(world: &mut World, version: &Version) -> anyhow::Result<bool> {
     world.note(format!("the operator releases {version} for all"));
     world.site.home.release_for_all(version)?;
-    check_said(world)?;
+    check_last_output(world)?;
     Ok(true)
 }
 

@@ -66,7 +66,9 @@ pub(super) fn second_build(world: &mut World) -> anyhow::Result<bool> {
     check_listings(world)?;
     keep_own(world, &conflict)?;
     let versions = json(world, "image ls")?;
-    let other = each(&versions).filter_map(|it| it["version"].as_str()).find(|it| it.contains('+'));
+    let other = each(&versions)
+        .filter_map(|version| version["version"].as_str())
+        .find(|version| version.contains('+'));
     world
         .site
         .home

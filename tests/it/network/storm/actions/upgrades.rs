@@ -21,9 +21,9 @@ pub(in crate::network::storm) fn start_and_kill(world: &mut World, options: &str
     std::thread::sleep(life);
     command.kill()?;
     let output = command.wait_with_output()?;
-    let said = String::from_utf8([output.stdout, output.stderr].concat())?;
-    ensure!(output.status.code().is_none_or(|code| code <= 3), "`upgrade` has crashed: {said}");
-    world.note(format!("the operator runs `upgrade {options}`, and kills it after {life:?}: {said}"));
+    let messages = String::from_utf8([output.stdout, output.stderr].concat())?;
+    ensure!(output.status.code().is_none_or(|code| code <= 3), "`upgrade` has crashed: {messages}");
+    world.note(format!("the operator runs `upgrade {options}`, and kills it after {life:?}: {messages}"));
     world.site.home.read_builds()
 }
 

@@ -38,12 +38,14 @@ pub(in crate::network::storm) fn check_listings(world: &World) -> anyhow::Result
     let home = &world.site.home;
     let listing: Value = serde_json::from_slice(&home.run("image ls --json")?)?;
     for name in home.listed.keys().map(String::as_str).chain([UNLISTED]) {
-        let is_meant = |it: &Value| {
-            each(&it["machines"]).any(|other| other == name) || name == UNLISTED && it["unlisted"] == true
+        let is_meant = |entry: &Value| {
+            each(&entry["machines"]).any(|other| other == name)
+                || name == UNLISTED && entry["unlisted"] == true
         };
         let booted = each(&listing).filter(|version| each(&version["boots"]).any(is_meant));
-        let label =
-            |it: &Value| format!("{}@{}", it["name"].as_str().unwrap(), it["version"].as_str().unwrap());
+        let label = |entry: &Value| {
+            format!("{}@{}", entry["name"].as_str().unwrap(), entry["version"].as_str().unwrap())
+        };
         let claim = Claim { machines: vec![name.into()], versions: booted.map(label).collect() };
         is_true(home, &claim).context("`image ls` is wrong")?;
     }
@@ -61,15 +63,15 @@ pub(in crate::network::storm) fn check_listings(world: &World) -> anyhow::Result
 }
 
 /// Checks what the operator's last command has printed.
-pub(in crate::network::storm) fn check_said(world: &World) -> anyhow::Result<()> {
+pub(in crate::network::storm) fn check_last_output(world: &World) -> anyhow::Result<()> {
     let home = &world.site.home;
     if !world.checks_versions || !home.is_here() {
         return Ok(());
     }
-    let claims: Vec<Claim> = home.said.lines().filter_map(|line| claim(home, line)).collect();
-    ensure!(!claims.is_empty(), "the command names no version that machines boot:\n{}", home.said);
+    let claims: Vec<Claim> = home.last_output.lines().filter_map(|line| claim(home, line)).collect();
+    ensure!(!claims.is_empty(), "the command names no version that machines boot:\n{}", home.last_output);
     for claim in &claims {
-        is_true(home, claim).with_context(|| format!("the command has printed:\n{}", home.said))?;
+        is_true(home, claim).with_context(|| format!("the command has printed:\n{}", home.last_output))?;
     }
     Ok(())
 }

@@ -127,22 +127,28 @@ fn start(world: &mut World, signer: &mut Signer<'_>) -> anyhow::Result<String> {
         scope,
         rollouts: &statuses(signer),
         participants: &participants(world, signer, group),
-        versions: &all.iter().map(|it| it.version.clone()).collect::<Vec<_>>(),
-        released: all.iter().find(|it| it.released).map(|it| it.version.as_str()),
+        versions: &all.iter().map(|version| version.version.clone()).collect::<Vec<_>>(),
+        released: all.iter().find(|version| version.released).map(|version| version.version.as_str()),
     };
     let requested =
         Rollout { image: "node".into(), to: version.version.clone(), canary: 1, ..Rollout::default() };
     let rollout = situation.start(Rollout { max_down: 1, ..requested }, Amount::Count(1))?;
     match world.defect {
         None => {
-            rollouts::start(signer, scope, &rollout, situation.previous("node").map(|it| &it.scope))?;
+            rollouts::start(
+                signer,
+                scope,
+                &rollout,
+                situation.previous("node").map(|previous| &previous.scope),
+            )?;
         }
         Some(Defect::RolloutNamesNoBuild) => rollouts::sign(signer, scope, &rollout)?,
         Some(Defect::MarkSignsWholeRollout) => sign_plainly(signer, scope, &rollout)?,
     }
     choose(world, members(group), version.id);
     // The way back leads to what these machines could boot so far, or to the released version.
-    let mut before: Vec<ObjectId> = all.iter().filter(|it| it.released).map(|it| it.id).collect();
+    let mut before: Vec<ObjectId> =
+        all.iter().filter(|version| version.released).map(|version| version.id).collect();
     for machine in MACHINES {
         before.extend(world.boots(signer.fabric, machine).into_iter().map(|(release, _)| release));
     }

@@ -87,11 +87,14 @@ pub(super) fn run(seeds: Seeds) -> anyhow::Result<()> {
             assert_eq!(values("Type=").first().unwrap_or(&"auto"), &mount.kind, "{unit}");
             let options = values("Options=").concat();
             let mut written = mount.options.iter().filter(|option| !option.starts_with("x-"));
-            assert!(written.all(|option| options.split(',').any(|it| it == *option)), "{unit}");
+            assert!(written.all(|option| options.split(',').any(|present| present == *option)), "{unit}");
             // The network starts after `local-fs.target`, and a mount after those above it.
             let mut above = mounts.iter().filter(|(above, _)| Path::new(point).starts_with(above));
-            let target =
-                if above.any(|(_, it)| it.needs_network) { "remote-fs.target" } else { "local-fs.target" };
+            let target = if above.any(|(_, mount)| mount.needs_network) {
+                "remote-fs.target"
+            } else {
+                "local-fs.target"
+            };
             let expected = Vec::from_iter((!mount.options.contains(&"nofail")).then_some(target));
             assert_eq!(values("Before="), expected, "{unit}");
             let is_in = |kind: &str| {

@@ -88,8 +88,9 @@ pub(super) fn run(seeds: Seeds) -> anyhow::Result<()> {
         assert_eq!(of_site(places("root")?), before);
         let places = places("ann")?;
         let files = places.replace("%h/", "").replace(".ssh", "/home/ann/.ssh").replace("%u", "ann");
-        let works =
-            files.split(' ').any(|file| std::fs::read(image.path(file)).is_ok_and(|it| it == b"key\n"));
+        let works = files
+            .split(' ')
+            .any(|file| std::fs::read(image.path(file)).is_ok_and(|content| content == b"key\n"));
         assert_eq!(works, problems.is_empty(), "{places}: {problems:?}");
         Ok(())
     })

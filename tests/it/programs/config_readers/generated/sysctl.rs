@@ -28,9 +28,9 @@ pub(super) fn run(seeds: Seeds) -> anyhow::Result<()> {
     // Returns all values, and sets them to zero.
     let take = || {
         machine.host.run_in(|| {
-            let files = INTERFACES
-                .iter()
-                .flat_map(|it| PARAMETERS.map(|name| format!("/proc/sys/net/ipv4/conf/{it}/{name}")));
+            let files = INTERFACES.iter().flat_map(|interface| {
+                PARAMETERS.map(|name| format!("/proc/sys/net/ipv4/conf/{interface}/{name}"))
+            });
             let take = |file: String| Ok((fs::read_to_string(&file)?, fs::write(&file, "0").map(|()| file)?));
             files.map(take).collect::<std::io::Result<Vec<_>>>()
         })

@@ -70,11 +70,11 @@ pub(super) fn run(seeds: Seeds) -> anyhow::Result<()> {
         // `systemctl` may leave links behind when it fails, and then even ends with status 0.
         let trial = Image::new(&files)?;
         let (valid, invalid): (Vec<_>, Vec<_>) = units.into_iter().partition(|unit| {
-            let said =
+            let messages =
                 printed(Command::new("systemctl").arg("--root").arg(trial.root()).args(["enable", unit]));
             // It ignores a missing unit in `Also=`, but reports that as a failure too.
             let is_refusal = |line: &str| line.contains("Failed") && !line.contains("auxiliary unit");
-            said.is_ok_and(|said| !said.lines().any(is_refusal))
+            messages.is_ok_and(|messages| !messages.lines().any(is_refusal))
         });
         let problems = Image::new(&files)?.configure(&enabled(&invalid))?.concat();
         for unit in &invalid {
