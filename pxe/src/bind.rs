@@ -49,7 +49,7 @@ pub enum BindError {
         transport: Transport,
         /// The address.
         addr: SocketAddr,
-        /// That process, if it is visible in `/proc`.
+        /// The process that uses the port, if it is visible in `/proc`.
         owner: Option<PortOwner>,
     },
     /// The process may not use the port.

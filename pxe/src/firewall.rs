@@ -39,22 +39,22 @@ const ONLY_PROBES: &[SockFilter] = &[
 /// The first packet of an exchange.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Probe {
-    /// Its protocol.
+    /// The packet's protocol.
     pub transport: Transport,
-    /// Its source. The kernel replaces 0.0.0.0 with an address of the interface.
+    /// The packet's source. The kernel replaces 0.0.0.0 with an address of the interface.
     pub from: SocketAddrV4,
-    /// Its destination.
+    /// The packet's destination.
     pub to: SocketAddrV4,
 }
 
 /// What the firewall has done with a [`Probe`], which meets the rules of both directions.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Fate {
-    /// It has passed both.
+    /// The probe has passed the rules of both directions.
     Passed,
-    /// The rules for outgoing packets have dropped it, so the others have not seen it.
+    /// The rules for outgoing packets have dropped the probe, so those for incoming packets have not seen it.
     DroppedOutgoing,
-    /// The rules for incoming packets have dropped it.
+    /// The rules for incoming packets have dropped the probe.
     DroppedIncoming,
 }
 

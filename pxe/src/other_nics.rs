@@ -30,12 +30,13 @@ const MAX_SOCKETS: usize = 16;
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 #[non_exhaustive]
 pub enum OtherNics {
-    /// None.
+    /// No other NICs.
     #[default]
     Ignored,
-    /// Those with an address in the same subnet.
+    /// The NICs with an address in the same subnet.
     SameSubnet,
-    /// Also those without an address. No other program can then serve the same port on all addresses of such a NIC.
+    /// The NICs with an address in the same subnet, and those without an address.
+    /// No other program can then serve the same port on all addresses of such a NIC.
     SameSubnetOrUnused,
 }
 

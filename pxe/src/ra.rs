@@ -150,7 +150,8 @@ fn is_on_link(mut options: &[u8], wanted: Prefix) -> bool {
         if let [_, _, length, flags, ..] = *option
             && kind == PREFIX_OPTION
             && flags & ON_LINK != 0
-            && let Some(Ok(named)) = packet::address_at(option, 16).map(|it| Ipv6Net::new(it, length))
+            && let Some(Ok(named)) =
+                packet::address_at(option, 16).map(|address| Ipv6Net::new(address, length))
             && named.contains(&wanted.network())
         {
             return true;

@@ -14,9 +14,9 @@ const INODE: usize = 5;
 /// A process that uses a port.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct PortOwner {
-    /// Its process id.
+    /// The process id.
     pub pid: u32,
-    /// Its command name (`/proc/PID/comm`).
+    /// The command name (`/proc/PID/comm`).
     pub command: String,
 }
 

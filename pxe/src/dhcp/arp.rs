@@ -154,8 +154,8 @@ async fn ask(
                         let packet = buffer.get(..frame.length).unwrap_or_default();
                         let claim = match families {
                             Families::Ipv6(prefix) => {
-                                let number = neighbour::advertised(packet).and_then(|it| prefix.number_of(it));
-                                number.filter(|it| addresses.contains(it)).map(|number| (number, frame.source))
+                                let number = neighbour::advertised(packet).and_then(|advertised| prefix.number_of(advertised));
+                                number.filter(|number| addresses.contains(number)).map(|number| (number, frame.source))
                             }
                             Families::Ipv4 | Families::Both(_) => claim_in(packet, addresses, interface.mac),
                         };

@@ -130,13 +130,13 @@ impl FromStr for ClientClass {
 /// The sender of one packet.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Client {
-    /// The key of its lease.
+    /// The key of the client's lease.
     pub key: ClientKey,
-    /// The client id that it sends; empty if none.
+    /// The client id in the packet; empty if none.
     pub id: Vec<u8>,
-    /// The UUID of its machine, unless that is missing or a placeholder.
+    /// The UUID of the client's machine, unless that is missing or a placeholder.
     pub machine: Option<MachineId>,
-    /// Its kind.
+    /// The kind of client.
     pub class: ClientClass,
 }
 

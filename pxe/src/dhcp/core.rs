@@ -54,7 +54,7 @@ use super::time::Time;
 
 use authority::Unanswered;
 use chosen::Discovers;
-use configure::Identified;
+use configure::ClientMatches;
 use confirmed::Confirmed;
 use fabrics::Fabrics;
 use ipv6::{Exchange, Ipv6};
@@ -148,7 +148,7 @@ pub struct Core {
     standby: Standby,
     seen: SeenReplies,
     confirmed: Confirmed,
-    identified: Identified,
+    identified: ClientMatches,
     booting: Booting,
     pxe_requests: PxeRequests,
     site: Site,
@@ -247,7 +247,7 @@ impl Core {
             standby: Standby::default(),
             seen: SeenReplies::default(),
             confirmed: Confirmed::default(),
-            identified: Identified::default(),
+            identified: ClientMatches::default(),
             booting: Booting::default(),
             pxe_requests: PxeRequests::default(),
             site,
@@ -367,7 +367,8 @@ impl Core {
     /// REQUESTs, so the first REQUEST for an address decides.
     fn chosen_across_relay(&self, request: &Request) -> Option<Ipv4Addr> {
         let packet = Some(&request.packet).filter(|packet| packet.message_type == MessageType::Request)?;
-        let server = packet.address_option(OptionCode::ServerIdentifier).filter(|it| *it != self.server())?;
+        let server =
+            packet.address_option(OptionCode::ServerIdentifier).filter(|named| *named != self.server())?;
         let address = packet.address_option(OptionCode::RequestedIpAddress)?;
         let served = self.settings.subnet_for(packet)?;
         let is_across = !self.settings.is_link(served) || !served.subnet.network.contains(server);

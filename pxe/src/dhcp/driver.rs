@@ -65,7 +65,7 @@ pub enum DriverError {
     PortInUse {
         /// The port.
         port: u16,
-        /// That process, if it is visible.
+        /// The process that uses the port, if it is visible.
         owner: Option<PortOwner>,
     },
     /// This process lacks a permission.

@@ -1,4 +1,4 @@
-//! Core: the DHCP client of a machine. It gets an address, and keeps it (RFC 2131 §3.1, §3.2, §4.4).
+//! The DHCP client of a machine, as a state machine without I/O (RFC 2131 §3.1, §3.2, §4.4).
 //!
 //! Contract: call [`Client::poll`] after each input, and at [`Client::deadline`] at the latest. Times are those of one
 //! monotonic clock. [`socket`] sends and receives the packets of a running machine.
@@ -45,7 +45,7 @@ const PAUSES: [u64; 11] = [1, 2, 4, 4, 4, 4, 8, 8, 16, 32, 64];
 const CONFIRMATIONS: usize = 8;
 /// REQUESTs for an offer after which the client looks for another server.
 const MAX_REQUESTS: u32 = 3;
-/// How long a refusal waits for an ACK: a server refuses the addresses of another one on its link.
+/// How long the client waits for an ACK after a NAK: a server refuses the addresses of another one on its link.
 const REFUSAL_WAIT: Duration = Duration::from_secs(1);
 /// How long the machine may take to remove a refused address. Until then it would answer a server's ping for it.
 const WITHDRAWAL_WAIT: Duration = Duration::from_secs(1);
@@ -54,7 +54,7 @@ const CLAIM_PAUSE: Duration = Duration::from_secs(3600);
 /// Pause after a DECLINE (RFC 2131 §3.1).
 const DECLINE_PAUSE: Duration = Duration::from_secs(10);
 
-/// What a machine knows about its right to its address. A successor process continues with it.
+/// A machine's lease, and whether a server has refused its address. Saved, so that the next process continues with it.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Holding {
     /// The last lease, even if it has ended.
@@ -85,6 +85,26 @@ impl Holding {
     }
 }
 
+/// The states of RFC 2131 §4.4, figure 5. INIT and INIT-REBOOT end with their first packet, so they need no variants.
+///
+/// [`Client::state`] derives the state, because time and a new [`Policy`] change it too. Unlike in the RFC, replies count
+/// in every state: a running machine alternates between REBOOTING and SELECTING, and either packet may be answered late.
+#[derive(Debug, Clone, Copy)]
+enum State<'a> {
+    /// INIT and SELECTING: broadcasts DISCOVERs, and waits for an offer.
+    Selecting,
+    /// REQUESTING: broadcasts REQUESTs for the chosen offer.
+    Requesting(Offer),
+    /// INIT-REBOOT and REBOOTING: asks any server to confirm the address that the machine uses.
+    Rebooting(Ipv4Addr),
+    /// BOUND: sends nothing until T1.
+    Bound(&'a Lease),
+    /// RENEWING: from T1, asks the server of the lease to extend it.
+    Renewing(&'a Lease, Ipv4Addr),
+    /// REBINDING: from T2, asks any server to extend the lease.
+    Rebinding(&'a Lease, Ipv4Addr),
+}
+
 /// The offer that the client has chosen.
 #[derive(Debug, Clone, Copy)]
 struct Offer {
@@ -97,7 +117,7 @@ struct Offer {
 
 /// A NAK that an ACK of another server may still overrule.
 #[derive(Debug, Clone, Copy)]
-struct Refusal {
+struct Nak {
     server: Ipv4Addr,
     is_from_node: bool,
     /// Whether the address is lost if that server has the authority.
@@ -122,47 +142,48 @@ pub struct Policy {
 pub struct Client {
     identity: Identity,
     transaction: u32,
-    /// The address that it asks for.
-    wanted: Option<Ipv4Addr>,
-    /// Whether the machine was running with that address. If not, it takes any.
-    is_running: bool,
-    may_move: bool,
+    /// The address that DISCOVERs ask for.
+    preferred: Option<Ipv4Addr>,
+    /// The address that the machine runs with. Without one, the client starts in INIT and takes any offer.
+    address: Option<Ipv4Addr>,
+    /// Whether the machine can give up its address. The first stage of a boot cannot.
+    may_change_address: bool,
     policy: Policy,
     holding: Holding,
     /// Whether the lease must be confirmed before it is due, because the link may be another one.
-    is_in_doubt: bool,
-    /// Whether it sends DISCOVERs from the start, because the server may not know the machine.
-    is_searching: bool,
+    needs_confirmation: bool,
+    /// Whether DISCOVERs start without waiting for [`CONFIRMATIONS`] REQUESTs, because the server may not know the machine.
+    discovers_at_once: bool,
     offer: Option<Offer>,
-    refusal: Option<Refusal>,
-    /// When it may answer the offer of another address with a request for its own.
+    pending_nak: Option<Nak>,
+    /// When the client may answer the offer of another address with a request for its own.
     claim_at: Duration,
     /// Packets without an answer.
     sent: usize,
-    /// When it sent the first packet since its last lease, or since its link returned.
+    /// When the client sent the first packet since its last lease, or since its link returned.
     began_at: Option<Duration>,
-    /// The field `secs` of its last packet.
+    /// The field `secs` of the last packet.
     seconds: u16,
     sent_at: Duration,
     send_at: Duration,
 }
 
 impl Client {
-    /// Makes the client of a machine without an address. It prefers `wanted`. `transaction` must be random.
+    /// Makes the client of a machine without an address. It asks for `preferred`. `transaction` must be random.
     #[must_use]
-    pub fn new(identity: Identity, transaction: u32, wanted: Option<Ipv4Addr>) -> Self {
+    pub fn new(identity: Identity, transaction: u32, preferred: Option<Ipv4Addr>) -> Self {
         Self {
             identity,
             transaction,
-            wanted,
-            is_running: false,
-            may_move: false,
+            preferred,
+            address: None,
+            may_change_address: false,
             policy: Policy::default(),
             holding: Holding::default(),
-            is_in_doubt: false,
-            is_searching: false,
+            needs_confirmation: false,
+            discovers_at_once: false,
             offer: None,
-            refusal: None,
+            pending_nak: None,
             claim_at: Duration::ZERO,
             sent: 0,
             began_at: None,
@@ -175,13 +196,13 @@ impl Client {
     /// Makes the client of a machine that uses `address`. Without a lease in `holding`, it asks for one at once.
     #[must_use]
     pub fn running(identity: Identity, transaction: u32, address: Ipv4Addr, holding: Holding) -> Self {
-        Self { is_running: true, holding, ..Self::new(identity, transaction, Some(address)) }
+        Self { address: Some(address), holding, ..Self::new(identity, transaction, Some(address)) }
     }
 
     /// Allows the client to give up its address, and to take another.
     pub fn allow_move(&mut self) {
-        if !self.may_move {
-            self.may_move = true;
+        if !self.may_change_address {
+            self.may_change_address = true;
             self.act_on_refusal();
             if self.holding.is_claimed {
                 self.ask_now();
@@ -206,14 +227,14 @@ impl Client {
     pub fn site_server_appeared(&mut self) {
         let waits = self.holding.site_lease().is_none() || self.sent > 1;
         if self.policy.authority == Authority::Site && waits && self.offer.is_none() {
-            self.is_searching = true;
+            self.discovers_at_once = true;
             self.ask_now();
         }
     }
 
-    /// Asks again at once, if a server has refused the address and the client would obey it now.
+    /// Asks again at once, if a server has refused the address and the client would accept its NAK now.
     fn act_on_refusal(&mut self) {
-        if self.holding.refused_by.is_some() && !self.holding.is_withdrawn && self.obeys(false) {
+        if self.holding.refused_by.is_some() && !self.holding.is_withdrawn && self.accepts_nak_from(false) {
             self.claim_at = Duration::ZERO;
             self.ask_now();
         }
@@ -226,7 +247,7 @@ impl Client {
 
     /// Confirms the lease at once. A switch forgets its binding when a link drops, and the cable may lead elsewhere now.
     pub fn link_returned(&mut self) {
-        self.is_in_doubt = true;
+        self.needs_confirmation = true;
         self.began_at = None;
         self.ask_now();
     }
@@ -247,7 +268,9 @@ impl Client {
     /// Whether the client takes a lease from a node, or from another server.
     fn takes_lease(&self, now: Duration, is_from_node: bool) -> bool {
         match self.policy.authority {
-            Authority::Auto => is_from_node || self.holding.node_lease().is_none_or(|it| it.ends_at <= now),
+            Authority::Auto => {
+                is_from_node || self.holding.node_lease().is_none_or(|lease| lease.ends_at <= now)
+            }
             Authority::Fabric => is_from_node,
             Authority::Site => !is_from_node,
         }
@@ -259,7 +282,7 @@ impl Client {
         &self.holding
     }
 
-    /// Whether it expects a reply.
+    /// Whether the client expects a reply.
     #[must_use]
     pub fn is_asking(&self) -> bool {
         self.sent > 0
@@ -276,28 +299,32 @@ impl Client {
         if now < self.send_at {
             return None;
         }
-        if let Some(refusal) = self.refusal.take() {
+        if let Some(nak) = self.pending_nak.take() {
             let was_withdrawn = self.holding.is_withdrawn;
-            self.note_refusal(refusal);
+            self.apply_nak(nak);
             if self.holding.is_withdrawn && !was_withdrawn {
                 self.send_at = now + WITHDRAWAL_WAIT;
                 return None;
             }
         }
         self.offer = self.offer.filter(|offer| offer.requests < MAX_REQUESTS);
-        // dnsmasq would refuse the renewal if it has reserved another address. It is better to move now than amid work.
-        let is_unsettled = self.holding.is_claimed && self.may_move;
-        let lease = self.valid_lease(now).filter(|_| !self.is_in_doubt && !is_unsettled);
-        let (message, next) = match lease.zip(self.wanted) {
-            Some((lease, _)) if now < lease.renew_at => {
+        let (message, next) = match self.state(now) {
+            State::Selecting => (Message::Discover(self.preferred), now + self.pause()),
+            State::Requesting(offer) => {
+                self.offer = Some(Offer { requests: offer.requests + 1, ..offer });
+                (Message::Select { server: offer.server, address: offer.address }, now + self.pause())
+            }
+            State::Rebooting(address) => (Message::Confirm(address), now + self.pause()),
+            State::Bound(lease) => {
                 self.send_at = lease.renew_at;
                 return None;
             }
-            Some((lease, address)) if now < lease.rebind_at => {
+            State::Renewing(lease, address) => {
                 (Message::Renew { server: lease.terms.server, address }, lease.retry_at(now, lease.rebind_at))
             }
-            Some((lease, address)) => (Message::Rebind(address), lease.retry_at(now, lease.ends_at)),
-            None => (self.ask(), now + self.pause()),
+            State::Rebinding(lease, address) => {
+                (Message::Rebind(address), lease.retry_at(now, lease.ends_at))
+            }
         };
         self.sent = self.sent.saturating_add(1);
         self.sent_at = now;
@@ -319,22 +346,34 @@ impl Client {
         }
     }
 
-    /// Returns the next message of a client without a confirmed lease.
-    fn ask(&mut self) -> Message {
-        if let Some(offer) = &mut self.offer {
-            offer.requests += 1;
-            return Message::Select { server: offer.server, address: offer.address };
+    /// Returns the state that decides the next packet.
+    fn state(&self, now: Duration) -> State<'_> {
+        // dnsmasq would refuse the renewal if it has reserved another address. It is better to move now than amid work.
+        let must_confirm = self.needs_confirmation || self.holding.is_claimed && self.may_change_address;
+        if !must_confirm && let Some((lease, address)) = self.valid_lease(now).zip(self.address) {
+            return if now < lease.renew_at {
+                State::Bound(lease)
+            } else if now < lease.rebind_at {
+                State::Renewing(lease, address)
+            } else {
+                State::Rebinding(lease, address)
+            };
         }
+        match (self.offer, self.address) {
+            (Some(offer), _) => State::Requesting(offer),
+            (None, Some(address)) if !self.holding.is_withdrawn && !self.is_discover_due() => {
+                State::Rebooting(address)
+            }
+            (None, _) => State::Selecting,
+        }
+    }
+
+    /// Whether a running machine sends a DISCOVER next. It alternates them with REQUESTs if servers may not know it.
+    fn is_discover_due(&self) -> bool {
         // A server that has lost the lease answers only a DISCOVER. One that gives out no more leases answers only a REQUEST.
         let may_be_unknown =
-            self.is_searching || self.sent >= CONFIRMATIONS || self.holding.refused_by.is_some();
-        let is_discover_due = may_be_unknown && self.sent.is_multiple_of(2);
-        match self.wanted {
-            Some(address) if self.is_running && !self.holding.is_withdrawn && !is_discover_due => {
-                Message::Confirm(address)
-            }
-            wanted => Message::Discover(wanted),
-        }
+            self.discovers_at_once || self.sent >= CONFIRMATIONS || self.holding.refused_by.is_some();
+        may_be_unknown && self.sent.is_multiple_of(2)
     }
 
     /// Returns the pause after this packet. It varies by up to an eighth, so that machines drift apart (RFC 2131 §4.1).
@@ -345,11 +384,11 @@ impl Client {
         pause + pause * (self.transaction % 64) / 512
     }
 
-    fn note_refusal(&mut self, Refusal { server, is_from_node, is_final }: Refusal) {
+    fn apply_nak(&mut self, Nak { server, is_from_node, is_final }: Nak) {
         if self.holding.refused_by.replace(server).is_none() {
             self.sent = 0;
         }
-        self.holding.is_withdrawn |= is_final && self.obeys(is_from_node);
+        self.holding.is_withdrawn |= is_final && self.accepts_nak_from(is_from_node);
     }
 
     /// Whether `address`, of a server or of its offer, can belong to the machine's site.
@@ -359,14 +398,14 @@ impl Client {
         is_listed || self.holding.site_lease().is_some()
     }
 
-    /// Whether a server may take the machine's address away.
-    fn obeys(&self, is_from_node: bool) -> bool {
+    /// Whether the client gives up its address at the NAK of a node (`is_from_node`), or of another server.
+    fn accepts_nak_from(&self, is_from_node: bool) -> bool {
         let site_decides = match self.policy.authority {
             Authority::Auto => self.holding.site_lease().is_some(),
             Authority::Fabric => false,
             Authority::Site => true,
         };
-        self.may_move && !is_from_node && site_decides
+        self.may_change_address && !is_from_node && site_decides
     }
 
     /// Handles a packet to port 68. Returns a lease that a server has granted: [accept](Self::accept) or
@@ -380,10 +419,10 @@ impl Client {
         let is_from_node = marked_fabric(&reply).is_some();
         let may_lease = self.takes_lease(now, is_from_node);
         match reply.message_type {
-            MessageType::Offer if may_lease => self.consider(now, &Terms::of(&reply)?),
+            MessageType::Offer if may_lease => self.on_offer(now, &Terms::of(&reply)?),
             MessageType::Ack if may_lease => {
                 let is_offered = is_chosen && self.offer.is_some_and(|offer| offer.address == reply.yiaddr);
-                let is_present = self.is_running && self.wanted == Some(reply.yiaddr);
+                let is_present = self.address == Some(reply.yiaddr);
                 return Lease::of(&reply, self.sent_at).filter(|_| is_offered || is_present);
             }
             // The next timeout starts again, so that a server that always refuses causes no flood.
@@ -391,11 +430,12 @@ impl Client {
                 if !may_lease && self.policy.authority != Authority::Auto {
                     return None;
                 }
-                let is_about_present = self.offer.take().is_none_or(|it| self.wanted == Some(it.address));
-                if self.is_running && is_about_present {
+                let is_about_present =
+                    self.offer.take().is_none_or(|offer| self.address == Some(offer.address));
+                if self.address.is_some() && is_about_present {
                     let is_repeated = self.holding.refused_by == Some(server) && self.is_of_site(server);
                     let is_final = is_chosen || is_repeated || self.holding.site_lease().is_some();
-                    self.hear(now, Refusal { server, is_from_node, is_final });
+                    self.on_nak(now, Nak { server, is_from_node, is_final });
                 }
             }
             _ => {}
@@ -404,28 +444,30 @@ impl Client {
     }
 
     /// Handles a NAK of the present address.
-    fn hear(&mut self, now: Duration, refusal: Refusal) {
+    fn on_nak(&mut self, now: Duration, nak: Nak) {
         // A home router refuses all addresses of other networks. It counts only if the cable may lead to it now.
-        let is_stranger =
-            self.holding.site_lease().is_some_and(|it| now < it.ends_at && it.terms.server != refusal.server);
-        if is_stranger && !(self.is_in_doubt && self.sent >= CONFIRMATIONS) {
+        let is_other_server = self
+            .holding
+            .site_lease()
+            .is_some_and(|lease| now < lease.ends_at && lease.terms.server != nak.server);
+        if is_other_server && !(self.needs_confirmation && self.sent >= CONFIRMATIONS) {
             return;
         }
-        if self.refusal.is_none() || !refusal.is_from_node {
-            self.refusal = Some(refusal);
+        if self.pending_nak.is_none() || !nak.is_from_node {
+            self.pending_nak = Some(nak);
         }
-        if self.holding.refused_by.is_none() || refusal.is_final && self.obeys(refusal.is_from_node) {
+        if self.holding.refused_by.is_none() || nak.is_final && self.accepts_nak_from(nak.is_from_node) {
             self.send_at = self.send_at.min(now + REFUSAL_WAIT);
         }
     }
 
     /// Chooses the first offer that the machine can take.
-    fn consider(&mut self, now: Duration, offered: &Terms) {
+    fn on_offer(&mut self, now: Duration, offered: &Terms) {
         if self.offer.is_some() {
             return;
         }
         let mut address = offered.address;
-        if let Some(present) = self.wanted.filter(|present| self.is_running && *present != address) {
+        if let Some(present) = self.address.filter(|present| *present != address) {
             if offered.is_from_node || self.valid_lease(now).is_some() || !self.is_of_site(address) {
                 return;
             }
@@ -433,7 +475,7 @@ impl Client {
                 // dnsmasq offers no address that answers its ping, even to the host that answers. It does grant it.
                 self.claim_at = now + CLAIM_PAUSE;
                 address = present;
-            } else if !self.obeys(offered.is_from_node) {
+            } else if !self.accepts_nak_from(offered.is_from_node) {
                 self.holding.refused_by = Some(offered.server);
                 return;
             }
@@ -450,7 +492,8 @@ impl Client {
     /// Takes a lease that [`Self::receive`] has returned.
     pub fn accept(&mut self, mut lease: Lease) {
         let Holding { lease: earlier, has_fabric_network, .. } = std::mem::take(&mut self.holding);
-        let of_fabric = earlier.map(|it| it.terms).filter(|it| it.is_from_node || has_fabric_network);
+        let of_fabric =
+            earlier.map(|lease| lease.terms).filter(|terms| terms.is_from_node || has_fabric_network);
         let mut holding =
             Holding { is_claimed: self.offer.is_some_and(|offer| offer.is_claim), ..Holding::default() };
         match of_fabric {
@@ -478,7 +521,11 @@ impl Client {
         // Late replies belong to the old transaction.
         let transaction = self.transaction.wrapping_add(1);
         let next = Self::running(self.identity, transaction, address, holding);
-        *self = Self { may_move: self.may_move, policy: std::mem::take(&mut self.policy), ..next };
+        *self = Self {
+            may_change_address: self.may_change_address,
+            policy: std::mem::take(&mut self.policy),
+            ..next
+        };
     }
 
     /// Refuses a lease whose address another host uses. Returns the packet that tells the server.

@@ -11,13 +11,13 @@ use crate::netlink::{self, Address};
 /// An interface and its current addresses.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Interface {
-    /// Its name.
+    /// The interface's name.
     pub name: String,
-    /// Its index.
+    /// The kernel's index of the interface.
     pub index: u32,
-    /// Its Ethernet address.
+    /// The interface's MAC address.
     pub mac: [u8; 6],
-    /// Its IPv4 addresses with prefix lengths.
+    /// The interface's IPv4 addresses with prefix lengths.
     pub addresses: Vec<(Ipv4Addr, u8)>,
 }
 

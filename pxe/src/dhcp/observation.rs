@@ -24,7 +24,7 @@ pub enum Observation {
     OtherBootFile {
         /// The client's MAC address.
         client: ClientKey,
-        /// That server.
+        /// The server that named the file.
         server: Ipv4Addr,
         /// The name as the server sent it; empty for a PXE boot menu.
         file: String,
@@ -33,7 +33,7 @@ pub enum Observation {
     FileAtNode {
         /// The client's MAC address.
         client: ClientKey,
-        /// That server.
+        /// The server that named the file.
         server: Ipv4Addr,
         /// The name as the server sent it.
         file: String,

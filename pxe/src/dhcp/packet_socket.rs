@@ -47,19 +47,19 @@ pub(crate) enum Frames {
 #[derive(Debug)]
 pub(crate) struct PacketSocket {
     socket: AsyncFd<OwnedFd>,
-    place: Place,
+    binding: Binding,
 }
 
 /// A packet socket that needs no runtime. It never blocks.
 #[derive(Debug)]
 pub(crate) struct RawSocket {
     socket: OwnedFd,
-    place: Place,
+    binding: Binding,
 }
 
 /// The interface and the protocol of a socket.
 #[derive(Debug, Clone, Copy)]
-struct Place {
+struct Binding {
     index: u32,
     protocol: u16,
 }
@@ -86,7 +86,7 @@ impl RawSocket {
         if let Some(group) = frames.group() {
             join(&socket, interface.index, group)?;
         }
-        Ok(Self { socket: socket.into(), place: Place { index: interface.index, protocol } })
+        Ok(Self { socket: socket.into(), binding: Binding { index: interface.index, protocol } })
     }
 
     /// Reads a frame; `WouldBlock` if there is none.
@@ -96,7 +96,7 @@ impl RawSocket {
 
     /// Sends a frame's content to an Ethernet address.
     pub(crate) fn send(&self, to: [u8; 6], payload: &[u8]) -> io::Result<()> {
-        send(&self.socket, self.place, to, payload)
+        send(&self.socket, self.binding, to, payload)
     }
 }
 
@@ -109,8 +109,8 @@ impl AsFd for RawSocket {
 impl PacketSocket {
     /// Opens a socket on `interface`. Needs `CAP_NET_RAW` and a tokio runtime.
     pub(crate) fn open(interface: &Interface, frames: Frames) -> io::Result<Self> {
-        let RawSocket { socket, place } = RawSocket::open(interface, frames)?;
-        Ok(Self { socket: register(socket)?, place })
+        let RawSocket { socket, binding } = RawSocket::open(interface, frames)?;
+        Ok(Self { socket: register(socket)?, binding })
     }
 
     /// Waits until a frame can be read.
@@ -131,7 +131,7 @@ impl PacketSocket {
 
     /// Sends a frame's content to an Ethernet address.
     pub(crate) fn send(&self, to: [u8; 6], payload: &[u8]) -> io::Result<()> {
-        send(self.socket.get_ref(), self.place, to, payload)
+        send(self.socket.get_ref(), self.binding, to, payload)
     }
 }
 
@@ -140,8 +140,8 @@ fn receive(socket: &OwnedFd, buffer: &mut [u8]) -> io::Result<Frame> {
     Ok(Frame { length, source: source.and_then(|source| source.addr()).unwrap_or_default() })
 }
 
-fn send(socket: &OwnedFd, place: Place, to: [u8; 6], payload: &[u8]) -> io::Result<()> {
-    let to = link_address(place.index, place.protocol, to)?;
+fn send(socket: &OwnedFd, binding: Binding, to: [u8; 6], payload: &[u8]) -> io::Result<()> {
+    let to = link_address(binding.index, binding.protocol, to)?;
     sendto(socket.as_raw_fd(), payload, &to, MsgFlags::MSG_DONTWAIT)?;
     Ok(())
 }

@@ -2,7 +2,8 @@
 //!
 //! A probe is a DISCOVER for the node's own interface, with the vendor class `VENDOR_CLASS` and the fabric in the
 //! vendor options. The site's server offers an address as to any client; a node of another fabric answers without an
-//! address. A node of the same fabric answers only if it has yielded, with a reminder.
+//! address. A node of the same fabric answers only in proxy mode, and names the site's DHCP server ([`SiteServerNotice`]).
+//! A node in mode auto *yields* when it finds that server: it stops assigning addresses, and changes to proxy mode.
 //!
 //! All other replies of a node carry a mark of its fabric.
 
@@ -22,24 +23,24 @@ pub type FabricId = [u8; 8];
 /// The vendor class of probes and their answers.
 const VENDOR_CLASS: &[u8] = b"bootfabric";
 
-/// What a probe means to the other nodes of its fabric. Its user class (RFC 3004) says so.
+/// What a probe means to the other nodes of its fabric. Encoded as the user class (RFC 3004).
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) enum Kind {
-    /// Nothing: the sender asks for itself.
+pub(super) enum ProbeKind {
+    /// The sender probes only for itself.
     Own,
-    /// The sender asks for all nodes of the link, and tells them if it yields.
+    /// The sender probes for all nodes of the link, and tells them if it changes to proxy mode.
     Shared,
-    /// The sender has yielded to a server that answered its shared probe.
+    /// The sender has changed to proxy mode, because a server answered its shared probe.
     Yielded,
 }
 
-impl Kind {
+impl ProbeKind {
     pub(super) fn of(probe: &Packet) -> Self {
         let is_named = |kind: &Self| kind.user_class() == probe.option(OptionCode::UserClass);
         [Self::Shared, Self::Yielded].into_iter().find(is_named).unwrap_or(Self::Own)
     }
 
-    /// Each class begins with its length.
+    /// Returns the value of the user class option, which begins with its length.
     fn user_class(self) -> Option<&'static [u8]> {
         match self {
             Self::Own => None,
@@ -49,8 +50,8 @@ impl Kind {
     }
 }
 
-/// Returns the transaction id of all shared probes from this Ethernet address.
-/// By it a node recognises an answer, even if it has not heard the probe.
+/// Returns the transaction id of all shared probes from this MAC address.
+/// The id lets a node recognise an answer even if it has missed the probe.
 pub(super) fn shared_transaction(fabric: FabricId, mac: &[u8]) -> u32 {
     static CONTEXT: LazyLock<ContextKey> =
         LazyLock::new(|| hash_derive_key_context("bootfabric 2026 dhcp shared probe transaction"));
@@ -67,13 +68,19 @@ pub(super) fn transaction(me: MemberId, counter: u64) -> u32 {
     u32::from_be_bytes([a, b, c, d])
 }
 
-/// Encodes the probe of the node at `server` with this Ethernet address. It asks for broadcast answers.
+/// Encodes the probe of the node at `server` with this MAC address. It asks for broadcast answers.
 pub(super) fn discover(mac: [u8; 6], xid: u32, fabric: FabricId, server: Ipv4Addr) -> Vec<u8> {
-    discover_as(Kind::Own, mac, xid, fabric, server)
+    discover_as(ProbeKind::Own, mac, xid, fabric, server)
 }
 
 /// Encodes a probe of any kind.
-pub(super) fn discover_as(kind: Kind, mac: [u8; 6], xid: u32, fabric: FabricId, server: Ipv4Addr) -> Vec<u8> {
+pub(super) fn discover_as(
+    kind: ProbeKind,
+    mac: [u8; 6],
+    xid: u32,
+    fabric: FabricId,
+    server: Ipv4Addr,
+) -> Vec<u8> {
     let class = kind.user_class().map(|class| DhcpOption::UserClass(class.to_vec()));
     let wanted = DhcpOption::ParameterRequestList(vec![OptionCode::SubnetMask, OptionCode::Router]);
     encode(
@@ -92,21 +99,21 @@ pub(super) fn answer(probe: &Packet, server: Ipv4Addr, fabric: FabricId) -> Vec<
     encode(Opcode::BootReply, MessageType::Offer, probe.chaddr(), probe.xid, (fabric, server), [id])
 }
 
-/// Names the site's server to a node of the same fabric, which may have started while that server is silent.
+/// Names the site's DHCP server to a node of the same fabric, which may have started while that server was offline.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) struct Reminder {
+pub(super) struct SiteServerNotice {
     pub(super) offer: ServerOffer,
-    /// The number of takeovers that the sender knows of.
+    /// The number of the fabric's takeovers when the site's server was last known to exist.
     pub(super) takeovers: u64,
     /// Whether the nodes gave the addresses before that server appeared. Nodes of 0.6.0 neither send nor read this byte.
     pub(super) is_newcomer: bool,
 }
 
-impl Reminder {
+impl SiteServerNotice {
     /// An option for private use (RFC 3942).
     const OPTION: u8 = 224;
 
-    /// Reads the answer to a probe; `None` if it has no reminder.
+    /// Reads the answer to a probe; `None` if it has no notice.
     pub(super) fn of(answer: &Packet) -> Option<Self> {
         let (server, rest) = answer.option(Self::OPTION.into())?.split_first_chunk::<4>()?;
         let (address, rest) = rest.split_first_chunk::<4>()?;
@@ -115,7 +122,7 @@ impl Reminder {
         Some(Self { offer, takeovers: u64::from_be_bytes(*takeovers), is_newcomer: rest.first() == Some(&1) })
     }
 
-    /// Encodes it as the answer of the node at `server` to a `probe`.
+    /// Encodes the notice as the answer of the node at `server` to a `probe`.
     pub(super) fn answer(self, probe: &Packet, server: Ipv4Addr, fabric: FabricId) -> Vec<u8> {
         let Self { offer, takeovers, is_newcomer } = self;
         let mut value =

@@ -295,7 +295,9 @@ fn push_subnet(options: &mut Options<'_>, settings: &Settings, client: &Client, 
     let is_own = |code: u8| own.is_some_and(|own| own.contains_key(&code));
     options.needed(OptionCode::SubnetMask, &subnet.network.mask().octets());
     // A router that is a client gets its default route from elsewhere.
-    let is_router = reservation.and_then(|it| it.address).is_some_and(|own| subnet.routers.contains(&own));
+    let is_router = reservation
+        .and_then(|reservation| reservation.address)
+        .is_some_and(|own| subnet.routers.contains(&own));
     if !subnet.routers.is_empty() && !is_router && !is_own(OptionCode::Router.into()) {
         options.addresses(OptionCode::Router, &subnet.routers);
     }

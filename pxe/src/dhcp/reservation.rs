@@ -38,11 +38,11 @@ impl Default for Overrides {
 pub struct Reservation {
     /// What identifies the client.
     pub client: ClientMatch,
-    /// The address that it always gets: inside a subnet, in or outside of the pool.
+    /// The address that the client always gets: inside a subnet, in or outside of the pool.
     pub address: Option<Ipv4Addr>,
-    /// Its host name (option 12).
+    /// The client's host name (option 12).
     pub name: Option<String>,
-    /// Its own settings.
+    /// The settings for this client alone.
     pub overrides: Overrides,
 }
 

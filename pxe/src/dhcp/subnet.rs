@@ -88,7 +88,7 @@ pub enum Authority {
 /// One subnet and the options of its clients.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Subnet {
-    /// Its network.
+    /// The subnet's IPv4 network.
     pub network: Network,
     /// The pool: first and last address of each range.
     pub ranges: Vec<(Ipv4Addr, Ipv4Addr)>,
@@ -102,7 +102,7 @@ pub struct Subnet {
     pub options: BTreeMap<u8, Vec<u8>>,
     /// Relays of this subnet whose own address (giaddr) lies outside of it.
     pub relays: Vec<Ipv4Addr>,
-    /// Its IPv6 prefix.
+    /// The subnet's IPv6 prefix.
     pub ipv6: Option<Prefix>,
     /// DNS servers with IPv6 addresses.
     pub ipv6_name_servers: Vec<Ipv6Addr>,

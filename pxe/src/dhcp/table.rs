@@ -25,7 +25,7 @@ const RECLAIM_SEARCH: usize = 64;
 /// The result of merging a lease.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Merge {
-    /// The same or a newer version was known: nothing changed.
+    /// The table had this version of the lease, or a newer one: nothing changed.
     Known,
     /// The lease was stored.
     Applied {

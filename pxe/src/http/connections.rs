@@ -1,4 +1,4 @@
-//! The open connections, and which of them is closed for a newcomer. Pure bookkeeping.
+//! The open connections, and which of them is closed to admit a new one. Pure bookkeeping.
 
 use std::collections::BTreeMap;
 use std::net::{IpAddr, Ipv4Addr};

@@ -341,13 +341,13 @@ mod tests {
     async fn a_client_waits_until_its_timeout_and_later_ones_do_not_overtake_it() {
         let downloads = Arc::new(Downloads::new(Some(1), 5));
         let first = admit(&downloads, ask(1, 0)).await.unwrap();
-        let patient = waits(&downloads, ask(3, 20));
+        let long_wait = waits(&downloads, ask(3, 20));
         waiting(&downloads, 1).await;
-        let impatient = DownloadRequest { max_wait: Duration::from_millis(10), ..ask(2, 0) };
-        assert_eq!(admit(&downloads, impatient).await.unwrap_err(), BUSY);
+        let short_wait = DownloadRequest { max_wait: Duration::from_millis(10), ..ask(2, 0) };
+        assert_eq!(admit(&downloads, short_wait).await.unwrap_err(), BUSY);
         assert_eq!(downloads.load(), (1, 1));
-        patient.abort();
-        let _ = patient.await;
+        long_wait.abort();
+        let _ = long_wait.await;
         assert_eq!(downloads.load(), (1, 0), "a client that left waits no longer");
         drop(first);
         assert_eq!(downloads.load(), (0, 0));
@@ -359,10 +359,10 @@ mod tests {
         let _other = admit(&downloads, ask(1, 0)).await.unwrap();
         let _firmware = admit(&downloads, firmware(2)).await.unwrap();
         assert_eq!(downloads.load(), (2, 0));
-        let impatient = DownloadRequest { max_wait: Duration::ZERO, ..firmware(3) };
-        let without_slots = [admit(&downloads, impatient).await, admit(&downloads, impatient).await];
+        let short_wait = DownloadRequest { max_wait: Duration::ZERO, ..firmware(3) };
+        let without_slots = [admit(&downloads, short_wait).await, admit(&downloads, short_wait).await];
         assert!(without_slots.iter().all(Result::is_ok));
-        assert_eq!(admit(&downloads, impatient).await.unwrap_err(), BUSY, "one address is still bounded");
+        assert_eq!(admit(&downloads, short_wait).await.unwrap_err(), BUSY, "one address is still bounded");
         drop(without_slots);
         assert_eq!(downloads.load(), (2, 0));
     }

@@ -93,7 +93,7 @@ pub enum Parsed {
     Request {
         /// The head.
         head: RequestHead,
-        /// Its length in bytes.
+        /// The length of the head in bytes.
         consumed: usize,
     },
     /// Not a request that this service answers.

@@ -1,4 +1,4 @@
-//! Answers requests for [pages](crate::pages) so that they take nothing from a machine that boots.
+//! Answers requests for [pages](crate::pages) without slowing down machines that boot.
 //!
 //! - Pages have few places. A request without one gets a 503 at once.
 //! - Each answer closes its connection, so browsers keep none between requests.

@@ -1,4 +1,4 @@
-//! The HTTP driver.
+//! The HTTP server: accepts connections and serves each in a task.
 //!
 //! Tasks: one accepts connections and spawns a task for each ([`super::connection`]). They share counters and the
 //! table of connections behind a lock that is never held across an await.

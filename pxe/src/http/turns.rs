@@ -1,4 +1,4 @@
-//! Sends short pieces of files a few at a time.
+//! Limits how many short responses are sent concurrently.
 //!
 //! Thirty neighbours that each fetch a short run at once would share the uplink evenly: all runs arrive late, each in
 //! many small bursts, and even thirty minimal congestion windows overflow the queue of a slow link. Sent one after the

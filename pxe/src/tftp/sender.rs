@@ -23,7 +23,7 @@ const MAX_UNANSWERED_RETRIES: u32 = 1;
 pub enum Transmit {
     /// The option acknowledgement.
     Oack(Vec<u8>),
-    /// These blocks, in order. The last block of a file is shorter than the others, and empty where the length is a
+    /// A range of blocks, in order. The last block of a file is shorter than the others, and empty where the length is a
     /// multiple of the block size.
     Data(RangeInclusive<u64>),
 }

@@ -1,4 +1,4 @@
-//! The TFTP driver.
+//! The TFTP server: receives requests and starts their transfers.
 //!
 //! The service has a thread and runtime of its own: a client without windows waits for each block, and a runtime of
 //! several threads spends more time on waking its threads than a block costs.

@@ -49,7 +49,7 @@ pub(super) async fn receive(socket: &UdpSocket, buffer: &mut [u8]) -> io::Result
     socket.async_io(Interest::READABLE, || receive_now(socket, buffer)).await
 }
 
-/// The same without waiting; `WouldBlock` if there is none.
+/// Receives one datagram without waiting; `WouldBlock` if there is none.
 pub(super) fn try_receive(socket: &UdpSocket, buffer: &mut [u8]) -> io::Result<Arrival> {
     socket.try_io(Interest::READABLE, || receive_now(socket, buffer))
 }

@@ -599,9 +599,9 @@ async fn a_wrapped_connection_serves_the_same() {
     assert!(head.starts_with("HTTP/1.1 403"), "{head}");
 
     // A client without the password gets no byte.
-    let mut stranger = lab.connect().await;
-    stranger.write_all(b"GET / HTTP/1.1\r\nHost: h\r\n\r\n").await.unwrap();
-    assert_eq!(soon(stranger.read(&mut [0; 100])).await.unwrap_or(0), 0);
+    let mut outsider = lab.connect().await;
+    outsider.write_all(b"GET / HTTP/1.1\r\nHost: h\r\n\r\n").await.unwrap();
+    assert_eq!(soon(outsider.read(&mut [0; 100])).await.unwrap_or(0), 0);
     lab.stop.cancel();
     drop(stream);
     soon(lab.server.stopped()).await;

@@ -387,12 +387,12 @@ async fn t6_garbage_and_other_senders_do_not_disturb_a_transfer() {
     let mut client = Client::new(lab.addr).await;
     client.ask(&rrq("f", &[("blksize", "1000")])).await;
     assert_eq!(client.answer().await[..2], [0, 6]);
-    let stranger = UdpSocket::bind("127.0.0.1:0").await.unwrap();
+    let outsider = UdpSocket::bind("127.0.0.1:0").await.unwrap();
     for garbage in
         [&b""[..], b"\0", b"\0\x01", b"\0\x01f\0", b"\0\x04\0\0", b"\0\x05\0\x01no\0", b"\xff\xff\xff\xff"]
     {
-        stranger.send_to(garbage, lab.addr).await.unwrap();
-        let _ = stranger.send_to(garbage, client.peer.unwrap()).await;
+        outsider.send_to(garbage, lab.addr).await.unwrap();
+        let _ = outsider.send_to(garbage, client.peer.unwrap()).await;
         if !garbage.starts_with(b"\0\x05") {
             client.reply(garbage).await;
         }

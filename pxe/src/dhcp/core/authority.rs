@@ -49,7 +49,8 @@ impl Core {
     /// Returns what this node knows of the site's server.
     #[must_use]
     pub fn site_state(&self, now: Time) -> SiteState {
-        let is_long = |it: Unanswered| it.last.since(it.first) >= LONG_WAIT && now.since(it.last) < GIVEN_UP;
+        let is_long =
+            |wait: Unanswered| wait.last.since(wait.first) >= LONG_WAIT && now.since(wait.last) < GIVEN_UP;
         let authority = self.settings.link_authority();
         let is_rival = |(server, seen): &(Ipv4Addr, Time)| {
             (authority == Authority::Fabric || self.may_yield())

@@ -1,4 +1,4 @@
-//! Carries out a plan: changes leases, sends the reply, reports and counts.
+//! Executes the plan that [`super::decide`] made for a request: changes leases, sends the reply, reports and counts.
 
 use std::net::{Ipv4Addr, SocketAddrV4};
 use std::time::Duration;

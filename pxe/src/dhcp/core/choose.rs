@@ -2,7 +2,7 @@
 
 use std::net::Ipv4Addr;
 
-use super::room::Room;
+use super::room::PoolCapacity;
 use super::{Core, Request};
 use crate::dhcp::client::ClientKey;
 use crate::dhcp::config::ServedSubnet;
@@ -41,9 +41,9 @@ impl Core {
         }
         let room = self.room_for(request, served);
         let available = match room {
-            Room::Spare => search.available(),
-            Room::Exact => None,
-            Room::Short => return None,
+            PoolCapacity::Spare => search.available(),
+            PoolCapacity::Exact => None,
+            PoolCapacity::Short => return None,
         };
         available.or_else(|| search.leased_only_by_others(room)).or_else(|| search.oldest_offer())
     }
@@ -120,7 +120,8 @@ impl<'a> Search<'a> {
 
     /// Returns the reserved address, or the one that the client is confirmed to use.
     fn reserved_or_in_use(&self) -> Option<Ipv4Addr> {
-        let reserved = self.core.settings.reservation(&self.client).and_then(|it| it.address);
+        let reserved =
+            self.core.settings.reservation(&self.client).and_then(|reservation| reservation.address);
         let mut own = reserved.into_iter().chain(self.core.confirmed.address_of(&self.key));
         own.find(|&address| self.may_keep(address) && self.is_unconfirmed(address))
     }
@@ -172,14 +173,15 @@ impl<'a> Search<'a> {
     }
 
     /// Chooses an address that is leased only according to the records of other nodes.
-    fn leased_only_by_others(&self, room: Room) -> Option<Choice> {
+    fn leased_only_by_others(&self, room: PoolCapacity) -> Option<Choice> {
         // Only on this link can ARP show that the address is in use after all.
         if !self.core.settings.is_link(self.served) {
             return None;
         }
         let sequence = self.served.pool.probe(&self.key, self.core.ranking(self.served));
-        let mut candidates =
-            sequence.take(CLAIM_SEARCH).filter(|&address| room == Room::Spare || !self.is_not_held(address));
+        let mut candidates = sequence
+            .take(CLAIM_SEARCH)
+            .filter(|&address| room == PoolCapacity::Spare || !self.is_not_held(address));
         let address = candidates.find(|&address| self.is_unconfirmed(address) && self.may_take(address))?;
         self.after_probes(address)
     }

@@ -1,6 +1,6 @@
 //! Decides whether a REQUEST that names another server shows that this server is on the link.
 //!
-//! A server may send its replies to the client alone, so that a node hears only the client. A client that takes an offer
+//! A server may send its replies to the client alone, so that a node sees only the client. A client that takes an offer
 //! has sent a DISCOVER with the same transaction id (RFC 2131 §4.3.1, §4.4.1). Without that DISCOVER the REQUEST proves
 //! nothing: a laptop may name the router of its home.
 
@@ -10,7 +10,7 @@ use crate::dhcp::client::ClientKey;
 use crate::dhcp::core::{Core, Request};
 use crate::dhcp::packet::OptionCode;
 
-/// Most DISCOVERs remembered. In a larger crowd, the REQUESTs of the quickest clients still count.
+/// Most DISCOVERs remembered. If more clients ask at once, the REQUESTs of the quickest clients still count.
 const MAX_DISCOVERS: usize = 1024;
 
 /// The client and the transaction of the latest DISCOVERs, the oldest first.

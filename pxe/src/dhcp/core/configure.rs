@@ -18,13 +18,13 @@ const MAX_IDENTIFIED: usize = 8192;
 /// The client id or UUID that matched each client's reservation.
 /// Firmware sends these identifiers, but the operating system may not.
 #[derive(Debug, Default)]
-pub(super) struct Identified {
+pub(super) struct ClientMatches {
     by_key: HashMap<ClientKey, ClientMatch>,
     /// The oldest first.
     order: VecDeque<ClientKey>,
 }
 
-impl Identified {
+impl ClientMatches {
     fn add(&mut self, key: ClientKey, by: ClientMatch) {
         if self.by_key.insert(key, by).is_none() {
             self.order.push_back(key);
@@ -40,9 +40,9 @@ impl Identified {
 /// A client that has a lease.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct LeasedClient {
-    /// Its MAC address.
+    /// The client's MAC address.
     pub key: ClientKey,
-    /// The name in its reservation.
+    /// The name in the client's reservation.
     pub name: Option<String>,
 }
 

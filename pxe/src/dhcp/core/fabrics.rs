@@ -1,10 +1,10 @@
-//! Recognises the nodes of fabrics that are no members of this one, so that nobody takes them for the site's server.
+//! Recognises nodes that are not members of this fabric, so that they are not mistaken for the site's DHCP server.
 //!
 //! Such a node belongs to another fabric, or to this one: it is revoked, a clone, or has just started. Its probes show
 //! that, and so does the [mark](crate::dhcp::probe::mark) in its replies.
 //!
 //! A node *defers* to another fabric that was on the link first: it answers only listed machines. That is so if the node
-//! hears the other fabric before its own has booted a machine, or just after its start. A fabric that has booted an
+//! detects the other fabric before its own has booted a machine, or just after its start. A fabric that has booted an
 //! unlisted machine never defers, because its operator relies on that.
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -27,15 +27,15 @@ const ON_LINK: Duration = Duration::from_secs(200);
 /// Time from the appearance of another fabric until each of its nodes that still makes offers has sent a probe. The
 /// minute is for the client's REQUEST.
 const ALL_KNOWN: Duration = PROBE_EVERY.saturating_add(Duration::from_secs(60));
-/// Most nodes remembered; the one that has been silent longest is forgotten first. Few of a link's nodes are strangers.
+/// Most nodes remembered; the one that has been silent longest is forgotten first. Few nodes of a link are non-members.
 const MAX_NODES: usize = 1024;
 /// The reason in the event about another fabric to which this node does not defer.
 const OTHER_FABRIC: &str =
     "another fabric is on this link: run the nodes of one of the two with --dhcp off, or separate the links";
-/// Time from its start until an operator's computer has heard a fabric that is on the link. That answers its first probe.
-const OPERATOR_HEARS: Duration = Duration::from_secs(5);
-/// That time for a machine, which may send no probe. It hears those by which two fabrics watch each other.
-const MACHINE_HEARS: Duration = WATCH_EVERY.saturating_add(OPERATOR_HEARS);
+/// How long after its start an operator's computer detects another fabric on the link, which answers its first probe.
+const OPERATOR_DETECTION_TIME: Duration = Duration::from_secs(5);
+/// How long after its start a machine detects another fabric. It may send no probe, and waits for those of other nodes.
+const MACHINE_DETECTION_TIME: Duration = WATCH_EVERY.saturating_add(OPERATOR_DETECTION_TIME);
 
 /// The nodes that were seen lately, and were no members then.
 #[derive(Debug, Default)]
@@ -150,7 +150,7 @@ impl Core {
     }
 
     /// Reports a node of this fabric that gives addresses and is no member. The two may not have found each other yet.
-    pub(super) fn report_own_stranger(&mut self, server: Ipv4Addr) {
+    pub(super) fn report_unconnected_node(&mut self, server: Ipv4Addr) {
         let now = self.now;
         let Some(node) = self.fabrics.nodes.get_mut(&server).filter(|node| node.reported.is_none()) else {
             return;
@@ -169,9 +169,9 @@ impl Core {
         } else {
             self.fabrics.other = Some((now, now));
             self.fabrics.is_other_first = if self.settings.config.is_operator {
-                !self.fabrics.has_booted || now.since_start() < OPERATOR_HEARS
+                !self.fabrics.has_booted || now.since_start() < OPERATOR_DETECTION_TIME
             } else {
-                now.since_start() < MACHINE_HEARS
+                now.since_start() < MACHINE_DETECTION_TIME
             };
             self.site.forget_clients();
             self.watch_other_fabric();

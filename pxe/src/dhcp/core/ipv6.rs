@@ -90,7 +90,9 @@ impl Core {
             }
         } else if let Some(router) = Router::parse(&packet, prefix) {
             self.note_router(router, source, prefix);
-        } else if let Some(number) = neighbour::advertised(bytes).and_then(|it| prefix.number_of(it)) {
+        } else if let Some(number) =
+            neighbour::advertised(bytes).and_then(|address| prefix.number_of(address))
+        {
             self.address_taken(now, number, Some(ClientKey::ethernet(source)));
         }
     }
@@ -162,7 +164,8 @@ impl Core {
             if matches!(sender, Sender::Relay(_)) {
                 packet.giaddr = subnet.network.address();
             }
-            let number = subnet.ipv6.zip(message.address()).and_then(|(prefix, it)| prefix.number_of(it));
+            let number =
+                subnet.ipv6.zip(message.address()).and_then(|(prefix, address)| prefix.number_of(address));
             match number {
                 Some(number) if kind == V4::Request => packet.ciaddr = number,
                 Some(number) => packet.add_option(OptionCode::RequestedIpAddress, &number.octets()),
@@ -184,7 +187,9 @@ impl Core {
 
     fn subnet_of_client(&self, message: &request::Request) -> Option<&ServedSubnet> {
         match message.relay_link() {
-            Some(link) => self.settings.subnets.iter().find(|it| it.subnet.ipv6 == Some(Prefix::of(link))),
+            Some(link) => {
+                self.settings.subnets.iter().find(|served| served.subnet.ipv6 == Some(Prefix::of(link)))
+            }
             None => self.settings.subnets.first(),
         }
     }
@@ -211,7 +216,7 @@ impl Core {
         if matches!(exchange.sender, Sender::Relay(_)) && exchange.message.relay_link().is_some() {
             return true;
         }
-        // The first ranks may be dead, or too old to hear DHCPv6.
+        // The first ranks may be dead, or too old to support DHCPv6.
         let seconds = (exchange.message.elapsed + Duration::from_millis(500)).as_secs();
         let factor = MORE_RANKS.saturating_pow(u32::try_from(seconds).unwrap_or(u32::MAX));
         let first = if exchange.message.is_from_machine() { 1 } else { FIRST_RANKS };

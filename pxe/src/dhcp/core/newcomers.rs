@@ -1,4 +1,4 @@
-//! Keeps a DHCP server that somebody plugs into a working fabric from ending its boots.
+//! Keeps machines booting when a rogue DHCP server appears on the link of a working fabric.
 //!
 //! | the server | mode auto |
 //! |---|---|

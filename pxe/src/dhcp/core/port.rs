@@ -1,4 +1,4 @@
-//! Knows whether the switch port forwards. Until a frame of another host has arrived, unanswered probes prove nothing.
+//! Tracks whether the switch port forwards. Until a frame of another host has arrived, unanswered probes prove nothing.
 //!
 //! The first such frame makes the node probe again, and hold requests for the answer:
 //!
@@ -52,7 +52,7 @@ pub(super) struct Port {
     /// When spanning tree lets the port forward, at the latest.
     blocked_until: Option<Time>,
     /// Whether the interface has an address outside of all subnets.
-    is_guest: bool,
+    has_outside_address: bool,
 }
 
 impl Port {
@@ -68,9 +68,9 @@ impl Core {
     /// Waits for a first frame, because the service starts or the link has returned. `addresses` are the interface's.
     pub(in crate::dhcp) fn link_came_up(&mut self, now: Time, addresses: &[Ipv4Addr]) {
         self.advance(now);
-        let is_guest = addresses.iter().any(|address| self.settings.subnet_of(*address).is_none());
+        let has_outside_address = addresses.iter().any(|address| self.settings.subnet_of(*address).is_none());
         let state = State::Silent { since: self.now, next_probe: Some(self.now + PROBE_PAUSE) };
-        self.port = Port { state, blocked_until: None, is_guest };
+        self.port = Port { state, blocked_until: None, has_outside_address };
     }
 
     /// Notes that the interface has no link.
@@ -146,9 +146,9 @@ impl Core {
         // A server that pings answers one client after the other, so the probe may be the second.
         let server_time = if self.site.has_other_server() { 2 * SERVER_TIME } else { SERVER_TIME };
         // The first probe that passes is sent up to one pause after the port has opened.
-        let of_all = self.port.blocked_until.map(|until| (until + PROBE_PAUSE).min(since) + server_time);
-        let is_stranger = !request.client.class.boots() && !self.knows(request);
-        let of_strangers = since + if self.port.is_guest { server_time } else { LISTEN_TIME };
-        of_all.max(is_stranger.then_some(of_strangers))
+        let for_all = self.port.blocked_until.map(|until| (until + PROBE_PAUSE).min(since) + server_time);
+        let is_unknown = !request.client.class.boots() && !self.knows(request);
+        let for_unknown = since + if self.port.has_outside_address { server_time } else { LISTEN_TIME };
+        for_all.max(is_unknown.then_some(for_unknown))
     }
 }

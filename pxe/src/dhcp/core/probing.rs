@@ -1,7 +1,7 @@
 //! Decides when this node probes for [other servers](super::site), so that the probes do not grow with the fabric.
 //!
 //! Each node probes twice at its start, and again when its [port](super::port) begins to forward. Later probes are
-//! *shared*: all nodes of the link take the answer as their own, and a node that hears one puts off its own. If the
+//! *shared*: all nodes of the link take the answer as their own, and a node that receives one postpones its own. If the
 //! sender yields, it says so, and each node that has missed the answer probes for itself.
 //!
 //! A node never relies on others when it offers an address. It probes first, unless it has just done so.
@@ -19,7 +19,7 @@ use super::{Core, Output};
 use crate::dhcp::client::ClientKey;
 use crate::dhcp::config::Mode;
 use crate::dhcp::packet::Packet;
-use crate::dhcp::probe::{self, Kind};
+use crate::dhcp::probe::{self, ProbeKind};
 use crate::dhcp::time::Time;
 
 /// Time between the first two probes: the first may be lost.
@@ -30,8 +30,8 @@ pub(super) const PROBE_EVERY: Duration = Duration::from_secs(300);
 pub(super) const WATCH_EVERY: Duration = Duration::from_secs(60);
 /// In a check of the site's server, a node that has seen no answer by this time probes for itself within as long again.
 const CHECK_ALONE: Duration = Duration::from_secs(10);
-/// Each node's regular probe is due up to this much earlier, so that the others hear the first one in time.
-const EARLIER: Duration = Duration::from_secs(30);
+/// Each node's regular probe is due up to this much earlier, so that the others receive the first one in time.
+const MAX_JITTER: Duration = Duration::from_secs(30);
 /// Shortest time between two probes that are sent because an unknown server was named.
 const PROBE_AGAIN: Duration = Duration::from_secs(2);
 /// Number of recent probes whose answers are accepted.
@@ -55,15 +55,16 @@ pub(super) struct Probing {
     pub(super) purpose: Purpose,
     /// When the next probe is due that this node sends whatever others do.
     own_at: Option<Time>,
-    /// Whether that probe is sent twice.
+    /// Whether the probe at `own_at` is sent twice.
     repeats: bool,
     /// When the next shared probe is due, unless another node sends it.
     shared_at: Option<Time>,
-    /// When this node sent its latest probe, and when any node did whose answer counts here.
+    /// When this node sent its latest probe.
     sent: Option<Time>,
+    /// When any node last sent a probe whose answer counts for this node.
     covered: Option<Time>,
     /// Whether an unknown server was named since this node's latest probe.
-    has_doubt: bool,
+    suspects_server: bool,
     /// The transactions of the latest unshared probes, the newest last.
     /// A server that pings first, or is busy, answers an older one.
     transactions: VecDeque<u32>,
@@ -91,9 +92,9 @@ impl Core {
         let now = self.now;
         if self.probing.own_at.is_some_and(|at| at <= now) {
             self.probing.own_at = std::mem::take(&mut self.probing.repeats).then_some(now + SECOND_PROBE);
-            self.send_probe(Kind::Own);
+            self.send_probe(ProbeKind::Own);
         } else if self.probing.shared_at.take_if(|at| *at <= now).is_some() && self.sends_probes() {
-            self.send_probe(Kind::Shared);
+            self.send_probe(ProbeKind::Shared);
         }
     }
 
@@ -103,13 +104,13 @@ impl Core {
 
     /// Plans the probes of a check: a shared one, and two of this node's own if that gets no answer here.
     pub(super) fn plan_check(&mut self) {
-        self.probing.shared_at = Some(self.now + self.part_of(PROBE_AGAIN));
-        self.probing.own_at = Some(self.now + CHECK_ALONE + self.part_of(CHECK_ALONE));
+        self.probing.shared_at = Some(self.now + self.jitter(PROBE_AGAIN));
+        self.probing.own_at = Some(self.now + CHECK_ALONE + self.jitter(CHECK_ALONE));
         self.probing.repeats = true;
         self.probing.purpose = Purpose::Confirmation;
     }
 
-    /// Has the link probed within [`WATCH_EVERY`], because another fabric has appeared.
+    /// Schedules a shared probe within [`WATCH_EVERY`], because another fabric has appeared.
     pub(super) fn watch_other_fabric(&mut self) {
         self.probing.shared_at = self.probing.shared_at.into_iter().chain([self.next_shared()]).min();
     }
@@ -133,65 +134,66 @@ impl Core {
 
     /// Probes if this node's own probe is too old for an offer. Returns whether it did.
     pub(super) fn probe_before_offer(&mut self) -> bool {
-        let longest = if self.probing.has_doubt { PROBE_AGAIN } else { PROBE_EVERY };
+        let longest = if self.probing.suspects_server { PROBE_AGAIN } else { PROBE_EVERY };
         let is_due = self.sends_probes() && self.probing.sent.is_none_or(|at| self.now.since(at) >= longest);
         if is_due {
-            self.send_probe(Kind::Shared);
+            self.send_probe(ProbeKind::Shared);
         }
         is_due
     }
 
-    /// Has the link probed, because an unknown server was named. All nodes hear that together, so one goes first.
+    /// Schedules a shared probe, because a client named an unknown server. All nodes see that together, so one goes first.
     pub(super) fn probe_soon(&mut self) {
-        self.probing.has_doubt = true;
+        self.probing.suspects_server = true;
         if self.probing.covered.is_some_and(|at| self.now.since(at) < PROBE_AGAIN) {
             return;
         }
         if self.rank_in(self.settings.subnets.first(), &ClientKey::LOWEST) == 0 {
-            return self.send_probe(Kind::Shared);
+            return self.send_probe(ProbeKind::Shared);
         }
-        let at = self.now + self.settings.config.step + self.part_of(PROBE_AGAIN);
+        let at = self.now + self.settings.config.step + self.jitter(PROBE_AGAIN);
         self.probing.shared_at = self.probing.shared_at.into_iter().chain([at]).min();
     }
 
     /// Handles a probe of this fabric. One that came through a relay says nothing about this link.
-    pub(super) fn hear_probe(&mut self, packet: &Packet) {
+    pub(super) fn handle_own_fabric_probe(&mut self, packet: &Packet) {
         if !self.sends_probes() || !packet.giaddr.is_unspecified() {
             return;
         }
-        match Kind::of(packet) {
-            Kind::Shared => self.put_off_probe(),
-            Kind::Yielded if self.may_yield() => {
-                let at = self.now + self.part_of(PROBE_AGAIN);
+        match ProbeKind::of(packet) {
+            ProbeKind::Shared => self.postpone_shared_probe(),
+            ProbeKind::Yielded if self.may_yield() => {
+                let at = self.now + self.jitter(PROBE_AGAIN);
                 self.probing.own_at.get_or_insert(at);
                 self.probing.purpose = Purpose::Confirmation;
-                self.probing.has_doubt = true;
+                self.probing.suspects_server = true;
             }
-            Kind::Own | Kind::Yielded => {}
+            ProbeKind::Own | ProbeKind::Yielded => {}
         }
     }
 
     /// Returns the kind of probe that a reply answers, if its answer counts for this node.
-    pub(super) fn answered_probe(&self, reply: &Packet, server: Ipv4Addr) -> Option<Kind> {
+    pub(super) fn answered_probe(&self, reply: &Packet, server: Ipv4Addr) -> Option<ProbeKind> {
         let is_shared = reply.xid == probe::shared_transaction(self.settings.config.fabric, reply.chaddr());
         let counts = self.settings.link_mode() == Mode::Auto && !self.is_node(server);
         if is_shared && (counts || probe::sender(reply).is_some()) {
-            return Some(Kind::Shared);
+            return Some(ProbeKind::Shared);
         }
-        (self.is_for_this_node(reply) && self.probing.transactions.contains(&reply.xid)).then_some(Kind::Own)
+        (self.is_for_this_node(reply) && self.probing.transactions.contains(&reply.xid))
+            .then_some(ProbeKind::Own)
     }
 
     pub(super) fn is_for_this_node(&self, reply: &Packet) -> bool {
         self.settings.config.own.mac().is_some_and(|mac| reply.chaddr() == mac)
     }
 
-    pub(super) fn send_probe(&mut self, kind: Kind) {
+    pub(super) fn send_probe(&mut self, kind: ProbeKind) {
         self.probing.sent = Some(self.now);
-        self.probing.has_doubt = false;
-        self.put_off_probe();
+        self.probing.suspects_server = false;
+        self.postpone_shared_probe();
         let config = &self.settings.config;
         let Some(mac) = config.own.mac() else { return };
-        let xid = if kind == Kind::Own {
+        let xid = if kind == ProbeKind::Own {
             self.counter = self.counter.wrapping_add(1);
             let xid = probe::transaction(self.me, self.counter);
             if self.probing.transactions.len() >= MAX_PROBES {
@@ -207,18 +209,18 @@ impl Core {
         self.packets.push_back(Output::Send { packet, to, from_port: 67 });
     }
 
-    fn put_off_probe(&mut self) {
+    fn postpone_shared_probe(&mut self) {
         self.probing.covered = Some(self.now);
         self.probing.shared_at = Some(self.next_shared());
     }
 
     fn next_shared(&self) -> Time {
         let every = if self.fabrics.has_other(self.now) { WATCH_EVERY } else { PROBE_EVERY };
-        self.now + every.saturating_sub(self.part_of(EARLIER))
+        self.now + every.saturating_sub(self.jitter(MAX_JITTER))
     }
 
-    /// Returns a part of `time` that differs between nodes and moments.
-    fn part_of(&self, time: Duration) -> Duration {
+    /// Returns a pseudo-random fraction of `time`, which differs between nodes and from second to second.
+    fn jitter(&self, time: Duration) -> Duration {
         let draw = probe::transaction(self.me, self.now.since_start().as_secs());
         time.mul_f64(f64::from(draw) / f64::from(u32::MAX))
     }

@@ -72,7 +72,8 @@ impl Core {
             return false;
         };
         let now = self.now;
-        let is_offered = self.table.owner(address, now).is_some_and(|it| it.state == LeaseState::Offered);
+        let is_offered =
+            self.table.owner(address, now).is_some_and(|lease| lease.state == LeaseState::Offered);
         let is_awaited = is_offered || self.takeovers.has(address);
         let matters = is_awaited || link.pool.contains(address);
         if !matters && !self.proxy_arp.0.contains_key(&by) {

@@ -31,7 +31,7 @@ pub(super) struct PxeRequests {
     clients: BTreeMap<ClientKey, PxeRequest>,
     by_age: BTreeSet<(Time, ClientKey)>,
     /// Whether a DISCOVER of another computer has ever arrived. A switch with DHCP snooping may hide them all.
-    hears_clients: bool,
+    sees_clients: bool,
 }
 
 #[derive(Debug, Clone, Copy)]
@@ -68,7 +68,7 @@ impl Core {
         let packet = &request.packet;
         let address = match packet.message_type {
             MessageType::Discover => {
-                self.pxe_requests.hears_clients |= request.key() != self.settings.config.own;
+                self.pxe_requests.sees_clients |= request.key() != self.settings.config.own;
                 None
             }
             MessageType::Request => {
@@ -86,7 +86,7 @@ impl Core {
 
     /// Returns the clients whose firmware or boot loader has lately got `address`. Mostly that is one, or none.
     ///
-    /// `neighbour` is the MAC address that the ARP table has for `address`. Beside another server, a node that hears no
+    /// `neighbour` is the MAC address that the ARP table has for `address`. Beside another server, a node that sees no
     /// DHCP at all takes that neighbour for such a client.
     #[must_use]
     pub fn pxe_clients_at(
@@ -106,7 +106,7 @@ impl Core {
         if acting != Mode::Proxy {
             keys.extend(self.boot_lease_at(now, address));
         }
-        if acting != Mode::Full && !self.pxe_requests.hears_clients {
+        if acting != Mode::Full && !self.pxe_requests.sees_clients {
             keys.extend(neighbour.filter(|_| !self.is_node(address)));
         }
         let name_of = |key| self.reservation_of(key).and_then(|reservation| reservation.name.clone());

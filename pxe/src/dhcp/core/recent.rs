@@ -18,7 +18,7 @@ const MAX_BYTES: usize = 1024;
 
 /// How the value of an option is shown.
 #[derive(Clone, Copy)]
-enum Form {
+enum OptionFormat {
     Addresses,
     Number,
     Bytes,
@@ -26,27 +26,27 @@ enum Form {
 }
 
 /// The options whose values are shown (RFC 2132, 3004, 3442, 4578).
-const SHOWN: [(u8, &str, Form); 20] = [
-    (1, "netmask", Form::Addresses),
-    (3, "routers", Form::Addresses),
-    (6, "name servers", Form::Addresses),
-    (12, "host name", Form::Text),
-    (15, "domain", Form::Text),
-    (26, "MTU", Form::Number),
-    (50, "requests", Form::Addresses),
-    (51, "lease", Form::Number),
-    (54, "server", Form::Addresses),
-    (55, "wants options", Form::Bytes),
-    (56, "message", Form::Text),
-    (57, "largest packet", Form::Number),
-    (60, "vendor class", Form::Text),
-    (66, "TFTP server", Form::Text),
-    (67, "boot file", Form::Text),
-    (77, "user class", Form::Text),
-    (93, "architecture", Form::Bytes),
-    (94, "interface", Form::Bytes),
-    (121, "routes", Form::Bytes),
-    (150, "TFTP servers", Form::Addresses),
+const SHOWN: [(u8, &str, OptionFormat); 20] = [
+    (1, "netmask", OptionFormat::Addresses),
+    (3, "routers", OptionFormat::Addresses),
+    (6, "name servers", OptionFormat::Addresses),
+    (12, "host name", OptionFormat::Text),
+    (15, "domain", OptionFormat::Text),
+    (26, "MTU", OptionFormat::Number),
+    (50, "requests", OptionFormat::Addresses),
+    (51, "lease", OptionFormat::Number),
+    (54, "server", OptionFormat::Addresses),
+    (55, "wants options", OptionFormat::Bytes),
+    (56, "message", OptionFormat::Text),
+    (57, "largest packet", OptionFormat::Number),
+    (60, "vendor class", OptionFormat::Text),
+    (66, "TFTP server", OptionFormat::Text),
+    (67, "boot file", OptionFormat::Text),
+    (77, "user class", OptionFormat::Text),
+    (93, "architecture", OptionFormat::Bytes),
+    (94, "interface", OptionFormat::Bytes),
+    (121, "routes", OptionFormat::Bytes),
+    (150, "TFTP servers", OptionFormat::Addresses),
 ];
 
 /// The last packets, the oldest first.
@@ -95,7 +95,7 @@ fn describe(packet: &Packet) -> String {
         }
     }
     if !packet.file.is_empty() {
-        parts.push(format!("file {}", value(Form::Text, &packet.file)));
+        parts.push(format!("file {}", value(OptionFormat::Text, &packet.file)));
     }
     let mut others = Vec::new();
     for code in (1..u8::MAX).filter(|code| OptionCode::from(*code) != OptionCode::MessageType) {
@@ -106,18 +106,18 @@ fn describe(packet: &Packet) -> String {
         }
     }
     if !others.is_empty() {
-        parts.push(format!("other options {}", value(Form::Bytes, &others)));
+        parts.push(format!("other options {}", value(OptionFormat::Bytes, &others)));
     }
     parts.join(", ")
 }
 
-fn value(form: Form, bytes: &[u8]) -> String {
+fn value(form: OptionFormat, bytes: &[u8]) -> String {
     let words: Vec<String> = match (form, bytes.as_chunks::<4>()) {
-        (Form::Text, _) => return bytes.escape_ascii().to_string(),
-        (Form::Number, _) if bytes.len() <= 4 => {
+        (OptionFormat::Text, _) => return bytes.escape_ascii().to_string(),
+        (OptionFormat::Number, _) if bytes.len() <= 4 => {
             return bytes.iter().fold(0, |number, byte| number << 8 | u32::from(*byte)).to_string();
         }
-        (Form::Addresses, (addresses, [])) => {
+        (OptionFormat::Addresses, (addresses, [])) => {
             addresses.iter().map(|octets| Ipv4Addr::from(*octets).to_string()).collect()
         }
         _ => bytes.iter().map(ToString::to_string).collect(),

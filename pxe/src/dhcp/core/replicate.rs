@@ -28,7 +28,7 @@ const MAX_RIVALS: usize = 64;
 pub struct AddressConflict {
     /// The address.
     pub address: Ipv4Addr,
-    /// Its holders.
+    /// The clients that hold the address.
     pub clients: Vec<ClientKey>,
 }
 

@@ -1,6 +1,6 @@
 //! Knows the live nodes and their subnets, and so decides in which order they answer a client.
 //!
-//! The nodes of the client's subnet come first. Nodes elsewhere hear it only if its relay forwards to them. They follow
+//! The nodes of the client's subnet come first. Nodes elsewhere see it only if its relay forwards to them. They follow
 //! the first local ones, in an order among those that are known to have answered for this subnet.
 //!
 //! A node in [reserve](Standing::Reserve) waits for the targets that answer. Then it takes its turn in the same way among
@@ -27,22 +27,22 @@ pub(super) const JOIN_TIME: Duration = Duration::from_secs(30);
 /// A live node.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Node {
-    /// Its id.
+    /// The node's id.
     pub id: MemberId,
-    /// Its address. A node without one, or with one outside of all subnets, counts as being on this node's link.
+    /// The node's address. A node without one, or with one outside of all subnets, counts as being on this node's link.
     pub address: Option<Ipv4Addr>,
-    /// Whether it answers DHCP.
+    /// Whether the node answers DHCP.
     pub answers: bool,
 }
 
 /// The live nodes.
 #[derive(Debug, Default)]
 pub(super) struct Responders {
-    /// All except this one.
+    /// All live nodes except this one.
     others: BTreeMap<MemberId, Node>,
-    /// Their addresses.
+    /// The addresses of the other nodes.
     addresses: BTreeSet<Ipv4Addr>,
-    subnets: BTreeMap<Network, OfSubnet>,
+    subnets: BTreeMap<Network, SubnetResponders>,
     /// The computers whose nodes have configured their address themselves.
     leaseless: BTreeSet<ClientKey>,
     /// The other nodes that were live at any moment of [`JOIN_TIME`].
@@ -51,12 +51,12 @@ pub(super) struct Responders {
 
 /// The nodes that answer for one subnet.
 #[derive(Debug)]
-struct OfSubnet {
-    /// Those that live in it, in order. If none answers and this node is in reserve, those that do not answer.
+struct SubnetResponders {
+    /// The subnet's own nodes, in order. If none answers and this node is in reserve, those that do not answer.
     local: Vec<MemberId>,
     has_answering: bool,
     ranking: Ranking,
-    /// Those that have given its addresses from elsewhere.
+    /// The nodes elsewhere that have leased out addresses of the subnet.
     targets: BTreeSet<MemberId>,
 }
 
@@ -127,7 +127,7 @@ impl Core {
         for ServedSubnet { subnet, pool } in &self.settings.subnets {
             let targets = old.remove(&subnet.network).map_or_default(|old| old.targets);
             let ranking = Ranking::new(pool.buckets(), &[]);
-            let empty = OfSubnet { local: Vec::new(), has_answering: false, ranking, targets };
+            let empty = SubnetResponders { local: Vec::new(), has_answering: false, ranking, targets };
             self.responders.subnets.insert(subnet.network, empty);
         }
         self.sort_into_subnets();
@@ -178,7 +178,7 @@ impl Core {
     /// Returns this node's rank for a client of a subnet.
     pub(super) fn rank_in(&self, served: Option<&ServedSubnet>, key: &ClientKey) -> usize {
         let Some((served, known)) =
-            served.and_then(|it| Some((it, self.responders.subnets.get(&it.subnet.network)?)))
+            served.and_then(|served| Some((served, self.responders.subnets.get(&served.subnet.network)?)))
         else {
             return 0;
         };
@@ -205,7 +205,7 @@ impl Core {
     }
 
     /// Returns the other live targets of a subnet's relay: those that answer, or those that do not.
-    fn targets(&self, known: &OfSubnet, answers: bool) -> impl Iterator<Item = MemberId> {
+    fn targets(&self, known: &SubnetResponders, answers: bool) -> impl Iterator<Item = MemberId> {
         let remote = known.targets.iter().filter(|id| known.local.binary_search(id).is_err());
         let live = remote.filter_map(|id| self.responders.others.get(id));
         live.filter(move |node| node.answers == answers).map(|node| node.id)
@@ -232,7 +232,7 @@ impl Core {
     /// Whether this node knows of no other one on its link.
     pub(super) fn is_alone_on_link(&self) -> bool {
         let is_on_link = |address: &Ipv4Addr| {
-            self.settings.subnet_of(*address).is_some_and(|it| self.settings.is_link(it))
+            self.settings.subnet_of(*address).is_some_and(|served| self.settings.is_link(served))
         };
         self.nodes_on_link().iter().all(|id| *id == self.me)
             && self.table.node_addresses().filter(is_on_link).count() <= 1

@@ -1,4 +1,4 @@
-//! Keeps room in the pools for the listed machines that have no fixed address.
+//! Keeps enough pool addresses free for the configured machines that have no fixed address.
 //!
 //! A client that the configuration does not list gets an address only if one stays available for each such machine that
 //! has none yet. No particular address is set aside, so the rule needs no state.
@@ -11,9 +11,9 @@ use crate::dhcp::config::ServedSubnet;
 use crate::dhcp::core::{Core, Request};
 use crate::dhcp::lease::{Holder, Lease, LeaseState};
 
-/// What a pool has for one client, after the needs of the listed machines.
+/// Whether a pool can spare an address for a client, after the needs of the listed machines.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) enum Room {
+pub(super) enum PoolCapacity {
     /// The client may have an available address.
     Spare,
     /// The machines need all available addresses. The client may only take over that of another client.
@@ -23,29 +23,31 @@ pub(super) enum Room {
 }
 
 impl Core {
-    /// Returns the room that a pool has for the client of a request.
-    pub(super) fn room_for(&self, request: &Request, served: &ServedSubnet) -> Room {
+    /// Returns whether a pool can spare an address for the client of a request.
+    pub(super) fn room_for(&self, request: &Request, served: &ServedSubnet) -> PoolCapacity {
         let machines = self.settings.pool_machines().len();
         let is_listed = self.settings.reservation(&request.client.identity()).is_some();
         if machines == 0 || is_listed || self.has_address_in(request, served) {
-            return Room::Spare;
+            return PoolCapacity::Spare;
         }
         let available = self.count_available(request, served, machines + 1);
         if available > machines {
-            return Room::Spare;
+            return PoolCapacity::Spare;
         }
         let needed = self.addresses_needed(served);
         match available.cmp(&needed) {
-            Ordering::Greater => Room::Spare,
-            Ordering::Equal if needed == 0 => Room::Spare,
-            Ordering::Equal => Room::Exact,
-            Ordering::Less => Room::Short,
+            Ordering::Greater => PoolCapacity::Spare,
+            Ordering::Equal if needed == 0 => PoolCapacity::Spare,
+            Ordering::Equal => PoolCapacity::Exact,
+            Ordering::Less => PoolCapacity::Short,
         }
     }
 
     /// Whether the listed machines still have room if the client of a request gets `address`.
     pub(super) fn leaves_room(&self, request: &Request, address: Ipv4Addr) -> bool {
-        self.settings.subnet_of(address).is_none_or(|served| self.room_for(request, served) == Room::Spare)
+        self.settings
+            .subnet_of(address)
+            .is_none_or(|served| self.room_for(request, served) == PoolCapacity::Spare)
     }
 
     /// Returns the name under which the configuration lists the holder of a lease.

@@ -18,7 +18,7 @@ const REPORT_AGAIN: Duration = Duration::from_secs(3600);
 /// Most routers remembered. A link has one or two.
 const MAX_ROUTERS: usize = 8;
 
-/// What this node has heard from routers.
+/// What this node has received from routers.
 #[derive(Debug, Default)]
 pub(super) struct Routers {
     /// The latest advertisement of each, and when it ends.

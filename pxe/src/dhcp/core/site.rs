@@ -10,7 +10,7 @@
 //! A server that appears where nodes [have leased addresses](super::newcomers) has fewer rights.
 //!
 //! Yielding outlasts restarts. The caller may store the server for the next start, and a node that has yielded answers the
-//! probes of its fabric with a reminder. A reminder does not count if it is older than the latest takeover, or about
+//! probes of its fabric with a notice. A notice does not count if it is older than the latest takeover, or about
 //! another subnet: a laptop may remember the server of an office.
 
 use std::collections::{BTreeMap, HashSet};
@@ -26,7 +26,7 @@ use crate::dhcp::event::{BootEvent, EXPECTED_SERVER, Stage, yielded_reason};
 use crate::dhcp::find_server::ServerOffer;
 use crate::dhcp::lease::{Holder, LeaseState};
 use crate::dhcp::packet::{MessageType, Packet};
-use crate::dhcp::probe::{self, Kind, Reminder};
+use crate::dhcp::probe::{self, ProbeKind, SiteServerNotice};
 use crate::dhcp::time::Time;
 
 /// How long the clients' requests are held at the start. Most servers offer within milliseconds.
@@ -45,7 +45,7 @@ const CHECK_TIME: Duration = Duration::from_secs(30);
 pub(super) const REPORT_AGAIN: Duration = Duration::from_secs(300);
 /// Most servers remembered. A link has one, or a few by mistake.
 const MAX_SERVERS: usize = 16;
-/// The ranks that answer a probe with a reminder. The first may be dead, too old, or the node that asks.
+/// The ranks that answer a probe with a [`SiteServerNotice`]. The first may be dead, too old, or the node that asks.
 const REMINDING_RANKS: usize = 3;
 /// The reason in the event about another server.
 const OTHER_SERVER: &str = "another DHCP server gives addresses on this link";
@@ -105,8 +105,8 @@ impl Site {
         };
         Self {
             acting,
-            yielded: offer.map(|it| Yielded {
-                server: it.server,
+            yielded: offer.map(|offer| Yielded {
+                server: offer.server,
                 is_certain: false,
                 is_newcomer: false,
                 check_ends: None,
@@ -265,7 +265,7 @@ impl Core {
         }
         let config = &self.settings.config;
         if fabric == config.fabric {
-            self.hear_probe(packet);
+            self.handle_own_fabric_probe(packet);
             self.note_fabric(fabric, server);
             self.remind(packet);
             return true;
@@ -289,11 +289,12 @@ impl Core {
         let Some(offer) = self.site_offer().filter(|_| self.site.check_ends().is_none()) else { return };
         let link = self.settings.subnets.first();
         let is_first = |key| self.rank_in(link, &key) < REMINDING_RANKS;
-        let is_looking = Kind::of(probe) != Kind::Yielded && probe.giaddr.is_unspecified();
+        let is_looking = ProbeKind::of(probe) != ProbeKind::Yielded && probe.giaddr.is_unspecified();
         if is_looking && self.serves(link) && ClientKey::of(probe).is_some_and(is_first) {
             let takeovers = self.site.outlasted_takeovers();
-            let reminder = Reminder { offer, takeovers, is_newcomer: self.site.has_yielded_to_newcomer() };
-            let packet = reminder.answer(probe, self.server(), self.settings.config.fabric);
+            let notice =
+                SiteServerNotice { offer, takeovers, is_newcomer: self.site.has_yielded_to_newcomer() };
+            let packet = notice.answer(probe, self.server(), self.settings.config.fabric);
             let to = SocketAddrV4::new(Ipv4Addr::BROADCAST, 68);
             self.packets.push_back(Output::Send { packet, to, from_port: 67 });
         }
@@ -304,14 +305,16 @@ impl Core {
         let Some(kind) = self.answered_probe(packet, server) else { return false };
         if let Some((fabric, _)) = probe::sender(packet) {
             self.note_fabric(fabric, server);
-            if let Some(reminder) = Reminder::of(packet).filter(|_| fabric == self.settings.config.fabric) {
-                self.handle_reminder(reminder);
+            if let Some(notice) =
+                SiteServerNotice::of(packet).filter(|_| fabric == self.settings.config.fabric)
+            {
+                self.handle_notice(notice);
             }
         } else if packet.message_type == MessageType::Offer && !packet.yiaddr.is_unspecified() {
-            if kind == Kind::Own && self.probing.purpose == Purpose::OtherFabrics {
+            if kind == ProbeKind::Own && self.probing.purpose == Purpose::OtherFabrics {
                 return true;
             }
-            let is_at_start = kind == Kind::Own && self.probing.purpose == Purpose::Start;
+            let is_at_start = kind == ProbeKind::Own && self.probing.purpose == Purpose::Start;
             let is_newcomer = !is_at_start && self.may_yield() && self.has_served_link();
             if is_newcomer && !self.is_in_link_subnet(packet.yiaddr) {
                 self.note_rival(server);
@@ -320,9 +323,9 @@ impl Core {
             self.site.offer = Some(ServerOffer { server, address: packet.yiaddr });
             let is_expected = self.settings.link_authority() == Authority::Site;
             self.report(server, if is_expected { EXPECTED_SERVER } else { OTHER_SERVER });
-            if kind == Kind::Shared && self.may_yield() && self.is_for_this_node(packet) {
+            if kind == ProbeKind::Shared && self.may_yield() && self.is_for_this_node(packet) {
                 // The server or a switch may have sent the answer to this node alone.
-                self.send_probe(Kind::Yielded);
+                self.send_probe(ProbeKind::Yielded);
             }
             self.yield_to(server, true);
             if is_newcomer {
@@ -332,7 +335,7 @@ impl Core {
         true
     }
 
-    fn handle_reminder(&mut self, Reminder { offer, takeovers, is_newcomer }: Reminder) {
+    fn handle_notice(&mut self, SiteServerNotice { offer, takeovers, is_newcomer }: SiteServerNotice) {
         if takeovers < self.site.takeovers || !self.is_in_link_subnet(offer.address) {
             return;
         }
@@ -369,7 +372,7 @@ impl Core {
     /// Whether another node of this fabric has this address.
     pub(super) fn is_node(&self, server: Ipv4Addr) -> bool {
         self.is_address_of_a_node(server)
-            && !self.settings.subnet_of(server).is_some_and(|it| self.settings.is_link(it))
+            && !self.settings.subnet_of(server).is_some_and(|served| self.settings.is_link(served))
             || self.table.at(server).any(|lease| lease.state == LeaseState::Member)
     }
 
@@ -386,7 +389,7 @@ impl Core {
             return;
         }
         if self.fabrics.has_node(now, server) {
-            return self.report_own_stranger(server);
+            return self.report_unconnected_node(server);
         }
         self.unanswered = None;
         let is_rival = self.site.others.get(&server).is_some_and(|other| other.is_rival);

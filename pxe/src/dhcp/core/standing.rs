@@ -1,4 +1,4 @@
-//! Decides whether this node answers at all: a sick node leaves the clients to healthy ones.
+//! Decides whether this node answers at all: an unhealthy node leaves the clients to healthy ones.
 //!
 //! In every standing the node merges leases, claims its own address and looks for other servers.
 

@@ -73,7 +73,7 @@ pub(super) struct Sweep {
     /// The offers that were delayed in the last second. Each has sent a probe, which limits their number.
     delayed: BTreeMap<ClientKey, Delayed>,
     /// The only host that has answered for each address of the pool that this node has blocked.
-    strangers: HashMap<Ipv4Addr, ClientKey>,
+    unknown_hosts: HashMap<Ipv4Addr, ClientKey>,
 }
 
 impl Sweep {
@@ -87,7 +87,7 @@ impl Sweep {
             rounds: 0,
             asked,
             delayed: BTreeMap::new(),
-            strangers: HashMap::new(),
+            unknown_hosts: HashMap::new(),
         }
     }
 
@@ -245,8 +245,8 @@ impl Core {
     /// The answers of a device that [answers for any address](Self::proxy_arp) are ignored.
     pub fn address_taken(&mut self, now: Time, address: Ipv4Addr, by: Option<ClientKey>) {
         self.advance(now);
-        let stranger = by.filter(|key| !self.is_holder(*key, address));
-        if !stranger.is_some_and(|key| self.answers_for_any_address(address, key)) {
+        let unknown_host = by.filter(|key| !self.is_holder(*key, address));
+        if !unknown_host.is_some_and(|key| self.answers_for_any_address(address, key)) {
             self.address_in_use(now, address, by);
         }
     }
@@ -270,8 +270,8 @@ impl Core {
         // A confirmed client may have lost its record, as to a clone of its node. Each ARP packet would write a new one.
         let blocked = self.table.get(&Holder::Foreign(address)).filter(|lease| lease.is_live(self.now));
         let owner = owner.or(blocked.copied());
-        if self.sweep.strangers.get(&address) != by.as_ref() {
-            self.sweep.strangers.remove(&address);
+        if self.sweep.unknown_hosts.get(&address) != by.as_ref() {
+            self.sweep.unknown_hosts.remove(&address);
         }
         match owner.map(|lease| lease.state) {
             _ if owner.is_some_and(|lease| lease.address != address) => return,
@@ -286,7 +286,7 @@ impl Core {
                 if let Some(offer) = owner {
                     self.end(offer);
                 }
-                self.sweep.strangers.extend(by.map(|key| (address, key)));
+                self.sweep.unknown_hosts.extend(by.map(|key| (address, key)));
                 let reason = by.map(|key| format!("{key} uses it"));
                 let event = BootEvent::new(Stage::Foreign, Holder::Foreign(address));
                 self.emit(BootEvent { address: Some(address), reason, ..event });
@@ -297,7 +297,7 @@ impl Core {
 
     /// Whether the address is blocked only because this client uses it. A node that has restarted alone knows no leases.
     pub(super) fn is_blocked_by(&self, key: ClientKey, address: Ipv4Addr) -> bool {
-        self.sweep.strangers.get(&address) == Some(&key)
+        self.sweep.unknown_hosts.get(&address) == Some(&key)
             && self.owner(self.now, address, None) == Some(Holder::Foreign(address))
     }
 

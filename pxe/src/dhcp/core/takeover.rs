@@ -20,7 +20,7 @@ use crate::dhcp::time::Time;
 
 /// Probes that must stay unanswered, and the time for each answer. Together they take less than any client's first retry.
 const PROBES: u32 = 3;
-/// The same for an address of the pool. Its holder may be a phone, which answers late.
+/// Probes that must stay unanswered for an address of the pool. Its holder may be a phone, which answers late.
 const POOL_PROBES: u32 = 6;
 const PAUSE: Duration = Duration::from_millis(100);
 /// How long a check is kept after its last probe. The limit on probes thus limits the number of checks.
@@ -101,7 +101,9 @@ impl Core {
             return Some(as_standby);
         }
         if !request.packet.giaddr.is_unspecified() && !self.is_on_link(address) {
-            if !self.is_address_of_a_node(address) && holders.iter().all(|it| self.has_left(*it, address)) {
+            if !self.is_address_of_a_node(address)
+                && holders.iter().all(|holder| self.has_left(*holder, address))
+            {
                 self.evict(&holders, address);
             }
             return Some(as_standby);
@@ -182,13 +184,17 @@ impl Core {
     fn other_holders(&self, address: Ipv4Addr, client: ClientKey) -> BTreeSet<Holder> {
         let leased = self.table.at(address).filter(|lease| lease.is_live(self.now)).map(|lease| lease.holder);
         let observed = self.confirmed.at(address).chain(self.seen.client_at(self.now, address));
-        leased.chain(observed.map(Holder::Client)).filter(|it| *it != Holder::Client(client)).collect()
+        leased
+            .chain(observed.map(Holder::Client))
+            .filter(|holder| *holder != Holder::Client(client))
+            .collect()
     }
 
     /// Whether a holder is known to have left an address, without asking it.
     fn has_left(&self, holder: Holder, address: Ipv4Addr) -> bool {
         let Holder::Client(key) = holder else { return false };
-        let is_same_machine = self.reservation_of(key).is_some_and(|it| it.address == Some(address));
+        let is_same_machine =
+            self.reservation_of(key).is_some_and(|reservation| reservation.address == Some(address));
         match self.table.get(&holder).filter(|lease| lease.address == address) {
             Some(lease) if lease.state == LeaseState::Member => !self.is_member(lease.version.author),
             Some(lease) => is_same_machine || !lease.is_live(self.now),

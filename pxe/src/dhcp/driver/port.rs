@@ -19,7 +19,7 @@ const HEAD: usize = 64;
 
 /// What has happened on the port.
 #[derive(Debug, Clone, Copy)]
-pub(super) enum News {
+pub(super) enum PortEvent {
     Link {
         is_up: bool,
     },
@@ -42,7 +42,7 @@ impl PortWatch {
     /// Starts to watch, and tells a new core the state of the link.
     pub(super) fn start(interface: &Interface, core: &mut Core) -> io::Result<Self> {
         let mut watch = Self::open(interface)?;
-        watch.tell(core, Time::ZERO, News::Link { is_up: watch.is_up });
+        watch.tell(core, Time::ZERO, PortEvent::Link { is_up: watch.is_up });
         Ok(watch)
     }
 
@@ -52,18 +52,18 @@ impl PortWatch {
         Ok(Self { interface: interface.clone(), changes, is_up, frames: None })
     }
 
-    /// Waits for news. Cancel safe.
-    pub(super) async fn next(&self) -> News {
+    /// Waits for the next event. Cancel safe.
+    pub(super) async fn next(&self) -> PortEvent {
         loop {
             tokio::select! {
                 change = self.changes.next() => {
                     if let Some(is_up) = self.link_after(change)
                         && is_up != self.is_up
                     {
-                        return News::Link { is_up };
+                        return PortEvent::Link { is_up };
                     }
                 }
-                news = self.next_frame() => return news,
+                event = self.next_frame() => return event,
             }
         }
     }
@@ -80,26 +80,26 @@ impl PortWatch {
         }
     }
 
-    async fn next_frame(&self) -> News {
+    async fn next_frame(&self) -> PortEvent {
         let Some(socket) = &self.frames else { return pending().await };
         let mut head = [0; HEAD];
         while socket.readable().await.is_ok() {
             let Ok(frame) = socket.try_receive(&mut head) else { continue };
             let frame = head.get(..frame.length).unwrap_or_default();
             if !Bpdu::is_one(frame) {
-                return News::Frame;
+                return PortEvent::Frame;
             }
             if let Some(bpdu) = Bpdu::parse(frame) {
-                return News::Bpdu(bpdu);
+                return PortEvent::Bpdu(bpdu);
             }
         }
         pending().await
     }
 
-    /// Passes news on to the core.
-    pub(super) fn tell(&mut self, core: &mut Core, now: Time, news: News) {
-        match news {
-            News::Link { is_up: true } => {
+    /// Passes an event on to the core.
+    pub(super) fn tell(&mut self, core: &mut Core, now: Time, event: PortEvent) {
+        match event {
+            PortEvent::Link { is_up: true } => {
                 self.is_up = true;
                 core.link_came_up(now, &self.addresses());
                 // Without the socket, the first request of a client still shows that the port forwards.
@@ -109,12 +109,12 @@ impl PortWatch {
                     )
                     .ok();
             }
-            News::Link { is_up: false } => {
+            PortEvent::Link { is_up: false } => {
                 self.is_up = false;
                 core.link_went_down();
             }
-            News::Bpdu(bpdu) => core.bpdu_arrived(now, bpdu),
-            News::Frame => core.frame_arrived(now),
+            PortEvent::Bpdu(bpdu) => core.bpdu_arrived(now, bpdu),
+            PortEvent::Frame => core.frame_arrived(now),
         }
         if let Some(socket) = self.frames.take_if(|_| !core.awaits_frame()) {
             // Closing a packet socket takes the kernel tens of milliseconds, and a client may be waiting.
@@ -170,7 +170,7 @@ mod tests {
             }
         };
         timeout(TIMEOUT, returned).await.unwrap();
-        let news = timeout(TIMEOUT, watch.next()).await;
-        assert_matches!(news, Ok(News::Link { is_up: true }));
+        let event = timeout(TIMEOUT, watch.next()).await;
+        assert_matches!(event, Ok(PortEvent::Link { is_up: true }));
     }
 }

@@ -104,7 +104,7 @@ pub(in crate::dhcp) struct Endpoints {
     _all_routers: Option<Socket>,
     /// ARP packets, which show the addresses in use.
     pub(super) arp: Option<PacketSocket>,
-    /// The same two ports on other NICs. Relays, renewing clients and firmware send to this node's address.
+    /// The ports of `server` and `boot` on other NICs. Relays, renewing clients and firmware send to this node's address.
     pub(super) server_elsewhere: NicSockets,
     pub(super) boot_elsewhere: NicSockets,
     /// The IPv6 packets of the link.

@@ -10,7 +10,7 @@ use tokio::time::{Instant, sleep_until};
 use tokio_util::sync::CancellationToken;
 
 use super::Command;
-use super::port::{News, PortWatch};
+use super::port::{PortEvent, PortWatch};
 use super::relay_port::RelayPort;
 use super::sockets::{Endpoint, Endpoints};
 use crate::dhcp::arp;
@@ -96,10 +96,10 @@ impl Task {
                 _ = udp_readable(self.endpoints.boot.as_ref()) => self.read_server(true),
                 () = self.endpoints.server_elsewhere.readable() => self.read_server(false),
                 () = self.endpoints.boot_elsewhere.readable() => self.read_server(true),
-                news = port_news(self.port.as_ref()) => {
+                change = port_event(self.port.as_ref()) => {
                     let now = self.now();
                     if let Some(port) = &mut self.port {
-                        port.tell(&mut self.core, now, news);
+                        port.tell(&mut self.core, now, change);
                     }
                 }
                 _ = packet_readable(self.endpoints.replies.as_ref()) => self.read_frames(Frames::DhcpReplies),
@@ -299,7 +299,7 @@ async fn relays_readable(port: Option<&mut RelayPort>) -> io::Result<()> {
     }
 }
 
-async fn port_news(port: Option<&PortWatch>) -> News {
+async fn port_event(port: Option<&PortWatch>) -> PortEvent {
     match port {
         Some(port) => port.next().await,
         None => pending().await,

@@ -23,7 +23,7 @@ const WANTED: [OptionCode; 10] = [
     OptionCode::InterfaceMtu,
     OptionCode::NtpServers,
 ];
-/// The largest reply that it accepts: one Ethernet frame.
+/// The largest reply that the client accepts: one Ethernet frame.
 const MAX_REPLY: u16 = 1500;
 /// The hardware type at the start of a client identifier.
 const ETHERNET: u8 = 1;
@@ -40,7 +40,7 @@ pub struct Identity {
 /// A packet from port 68 to port 67.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Outgoing {
-    /// Its content.
+    /// The UDP payload.
     pub bytes: Vec<u8>,
     /// The source; 0.0.0.0 without a confirmed lease.
     pub from: Ipv4Addr,
@@ -68,7 +68,7 @@ pub(super) enum Message {
     Confirm(Ipv4Addr),
     /// Asks the server of the lease to extend it.
     Renew { server: Ipv4Addr, address: Ipv4Addr },
-    /// Asks any server to extend it.
+    /// Asks any server to extend the lease.
     Rebind(Ipv4Addr),
     /// Says that another host uses the address.
     Decline { server: Ipv4Addr, address: Ipv4Addr },

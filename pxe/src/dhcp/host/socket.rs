@@ -1,7 +1,7 @@
 //! Sends and receives the packets of a [client](super::Client) whose machine is running.
 //!
 //! It uses a packet socket. So a firewall drops no reply, a request can come from 0.0.0.0 although the interface has an
-//! address, and the node's own server never hears it: a switch learns a binding only from an answer that passes it.
+//! address, and the node's own server never receives it: a switch learns a binding only from an answer that passes it.
 
 use std::io;
 use std::net::{Ipv4Addr, SocketAddr};

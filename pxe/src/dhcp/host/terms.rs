@@ -135,7 +135,7 @@ impl Terms {
             search: search(reply),
             name: text(reply, OptionCode::Hostname).and_then(domain),
             server: reply.address_option(OptionCode::ServerIdentifier)?,
-            boot_server: Some(reply.siaddr).filter(|it| !it.is_unspecified()),
+            boot_server: Some(reply.siaddr).filter(|server| !server.is_unspecified()),
             is_from_node,
             mtu: reply.u16_option(OptionCode::InterfaceMtu).filter(|mtu| *mtu >= MIN_MTU),
             time_servers: servers(reply, OptionCode::NtpServers),
@@ -210,10 +210,14 @@ fn text(reply: &Packet, code: OptionCode) -> Option<&str> {
 /// Those in the option `classless` replace the router (RFC 3442). Without them the first of the `routers` is the default route.
 #[must_use]
 pub fn routes(own: Ipv4Addr, prefix: u8, routers: &[Ipv4Addr], classless: Option<&[u8]>) -> Vec<Route> {
-    let mut routes = classless.and_then(|it| classless_routes(it, own)).unwrap_or_default();
+    let mut routes = classless.and_then(|option| classless_routes(option, own)).unwrap_or_default();
     if routes.is_empty() {
         let router = routers.iter().copied().find(|router| *router != own);
-        routes.extend(router.map(|it| Route { network: Ipv4Addr::UNSPECIFIED, prefix: 0, via: Some(it) }));
+        routes.extend(router.map(|router| Route {
+            network: Ipv4Addr::UNSPECIFIED,
+            prefix: 0,
+            via: Some(router),
+        }));
     }
     routes.retain(|route| route.via.is_none_or(|router| is_usable(router, own, prefix)));
     routes

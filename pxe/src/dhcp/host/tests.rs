@@ -58,7 +58,7 @@ impl Bench {
         }
     }
 
-    /// The same, and returns its kind.
+    /// Lets the time pass until the client sends a packet, and returns the packet's kind.
     fn next(&mut self) -> Sent {
         let outgoing = self.next_packet();
         let packet = Packet::parse(&outgoing.bytes).unwrap();
@@ -217,7 +217,7 @@ fn after_a_refusal_of_the_site_it_gives_up_the_address_and_takes_another() {
 #[test]
 fn only_a_site_moves_a_machine_and_only_one_that_it_has_leased_to() {
     let mut booting = Bench::leased_by(SITE);
-    booting.client.may_move = false;
+    booting.client.may_change_address = false;
     let cases = [
         (Bench::leased_by(NODE), ROGUE),
         (Bench::leased_by(NODE), NODE),

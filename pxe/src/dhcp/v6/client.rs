@@ -1,4 +1,4 @@
-//! Core: the DHCPv6 client of a machine. It gets an address from its own fabric, and keeps it (RFC 8415 §18.2).
+//! The DHCPv6 client of a machine, without I/O. It gets an address from its own fabric, and renews it (RFC 8415 §18.2).
 //!
 //! Contract: call [`Client::poll`] after each input, and at [`Client::deadline`] at the latest. Times are those of one
 //! monotonic clock.

@@ -44,7 +44,7 @@ impl<'a> Options<'a> {
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) struct Association {
     pub(super) id: [u8; 4],
-    /// Its first address, and how long that is valid.
+    /// The association's first address, and how long that is valid.
     pub(super) lease: Option<(Ipv6Addr, Duration)>,
 }
 

@@ -68,7 +68,7 @@ pub(super) struct Relay {
 /// The message of a client.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Request {
-    /// Its type.
+    /// The message type.
     pub kind: MessageType,
     pub(super) transaction: [u8; 3],
     pub(super) client_id: Vec<u8>,
@@ -195,7 +195,8 @@ impl Relay {
     fn parse(bytes: &[u8]) -> Result<(Self, &[u8]), RequestError> {
         let (header, options) = bytes.split_first_chunk::<RELAY_HEADER>().ok_or(RequestError::Short)?;
         let options = Options(options);
-        let mac = options.get(OptionCode::ClientLinklayerAddr).and_then(|it| it.strip_prefix(&ETHERNET));
+        let mac =
+            options.get(OptionCode::ClientLinklayerAddr).and_then(|option| option.strip_prefix(&ETHERNET));
         let relay = Self {
             hops: header[1],
             link: address_at(header, 2).ok_or(RequestError::Short)?,

@@ -1,7 +1,7 @@
 //! Sends and receives the messages of a [client](super::client::Client).
 //!
 //! It uses a packet socket. So it need not wait until the kernel has tested its link-local address, a firewall drops no
-//! reply, and the node's own server never hears it. It needs no runtime, because PID 1 has none.
+//! reply, and the node's own server never receives it. It needs no runtime, because PID 1 has none.
 
 use std::io;
 use std::os::fd::{AsFd, OwnedFd};

@@ -1,4 +1,4 @@
-//! Core: decides which large downloads of one service run, wait and pause.
+//! Decides, without I/O, which large downloads of one service run, wait and pause.
 //!
 //! The HTTP service and the simulator of a cold start both drive it. Never owns: a clock, a lock, a connection.
 
@@ -109,7 +109,7 @@ pub struct Slots<W> {
     max: usize,
     /// The downloads that have a slot.
     running: BTreeSet<Priority>,
-    /// Those of them that are paced.
+    /// The running downloads that are paced.
     paced: BTreeMap<Priority, Paced>,
     /// Until when each machine that has its kernel keeps its place in the window, earliest first.
     reserved: VecDeque<Instant>,

@@ -17,7 +17,7 @@ const QUICK: Duration = Duration::from_millis(40);
 const QUICK_BYTES: u128 = 2_500_000;
 /// Time between two trials while the rate stays the same.
 const REST: Duration = Duration::from_secs(2);
-/// The same with a window of one. A trial binds a client to this node, while others may become free.
+/// Time between two trials with a window of one. A trial binds a client to this node, while others may become free.
 const LONG_REST: Duration = Duration::from_secs(20);
 /// A measurement of this length had no clients for some time, and does not count.
 const GAP: Duration = Duration::from_millis(750);

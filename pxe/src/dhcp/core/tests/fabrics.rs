@@ -15,7 +15,7 @@ use crate::dhcp::probe::{self, FabricId};
 const SECOND: Duration = Duration::from_secs(1);
 const OWN: FabricId = [1; 8];
 const OTHER: FabricId = [2; 8];
-const STRANGER: Ipv4Addr = Ipv4Addr::new(10, 0, 0, 7);
+const NON_MEMBER: Ipv4Addr = Ipv4Addr::new(10, 0, 0, 7);
 const GIVEN: Ipv4Addr = Ipv4Addr::new(10, 0, 0, 9);
 
 /// Lets time pass, and returns the probes that the node sends.
@@ -42,7 +42,7 @@ fn choose_for_a_minute(bench: &mut Bench, server: Ipv4Addr) {
     }
 }
 
-fn hear_probe(bench: &mut Bench, fabric: FabricId, server: Ipv4Addr) -> Done {
+fn receive_probe(bench: &mut Bench, fabric: FabricId, server: Ipv4Addr) -> Done {
     let probe = probe::discover([2, 0, 0, 0, 9, 9], 1, fabric, server);
     bench.core.handle_packet(bench.now, &probe, Arrival::broadcast());
     drain(&mut bench.core)
@@ -69,12 +69,12 @@ fn offers_and_acks_name_their_fabric_behind_the_end_of_the_servers_name() {
 #[test]
 fn nobody_yields_to_a_node_whose_reply_was_seen() {
     // A node of this fabric that is no member is revoked, or a clone.
-    for (fabric, listed) in [(OTHER, vec![STRANGER]), (OWN, vec![])] {
+    for (fabric, listed) in [(OTHER, vec![NON_MEMBER]), (OWN, vec![])] {
         let mut bench = started();
-        let mut stranger = Bench::new(Config { fabric, ..config(7) });
+        let mut non_member = Bench::new(Config { fabric, ..config(7) });
         for _ in 0..20 {
-            see(&mut bench, stranger.broadcast(fixtures::plain(DISCOVER, MAC)).bytes());
-            choose_for_a_minute(&mut bench, STRANGER);
+            see(&mut bench, non_member.broadcast(fixtures::plain(DISCOVER, MAC)).bytes());
+            choose_for_a_minute(&mut bench, NON_MEMBER);
         }
         assert_eq!(bench.core.acting(), Mode::Full);
         assert_eq!(bench.core.other_fabrics(bench.now), listed);
@@ -86,23 +86,23 @@ fn nobody_yields_to_a_node_whose_reply_was_seen() {
 fn nobody_yields_to_a_node_of_which_only_probes_and_clients_are_seen() {
     let mut bench = started();
     for minute in 1..20 {
-        hear_probe(&mut bench, OTHER, Ipv4Addr::new(10, 0, 0, 8));
-        choose_for_a_minute(&mut bench, STRANGER);
+        receive_probe(&mut bench, OTHER, Ipv4Addr::new(10, 0, 0, 8));
+        choose_for_a_minute(&mut bench, NON_MEMBER);
         if minute % 5 == 0 {
             assert_eq!(bench.core.acting(), Mode::Full);
-            hear_probe(&mut bench, OTHER, STRANGER);
+            receive_probe(&mut bench, OTHER, NON_MEMBER);
         }
     }
     let mut bench = started();
-    hear_probe(&mut bench, OWN, STRANGER);
-    choose_for_a_minute(&mut bench, STRANGER);
+    receive_probe(&mut bench, OWN, NON_MEMBER);
+    choose_for_a_minute(&mut bench, NON_MEMBER);
     assert_eq!(bench.core.acting(), Mode::Full, "a revoked member");
 }
 
 #[test]
 fn a_node_in_mode_full_probes_before_an_offer_beside_another_fabric() {
     let mut bench = Bench::new(Config { fabric: OWN, ..config(1) });
-    hear_probe(&mut bench, OTHER, STRANGER);
+    receive_probe(&mut bench, OTHER, NON_MEMBER);
     assert!(probe::sender(bench.broadcast(fixtures::plain(DISCOVER, MAC)).reply()).is_some());
     assert!(!bench.wait(SECOND).reply().yiaddr.is_unspecified());
 }
@@ -111,7 +111,7 @@ fn a_node_in_mode_full_probes_before_an_offer_beside_another_fabric() {
 fn a_server_that_ignores_probes_is_found_beside_another_fabric_too() {
     let mut bench = started();
     for _ in 0..7 {
-        hear_probe(&mut bench, OTHER, STRANGER);
+        receive_probe(&mut bench, OTHER, NON_MEMBER);
         choose_for_a_minute(&mut bench, SITE);
     }
     assert_eq!(bench.core.state(bench.now).yielded_to, Some(SITE));
@@ -120,12 +120,12 @@ fn a_server_that_ignores_probes_is_found_beside_another_fabric_too() {
 #[test]
 fn another_fabric_is_listed_while_it_answers_and_for_some_minutes() {
     let mut bench = Bench::new(Config { fabric: OWN, ..config(1) });
-    assert_eq!(hear_probe(&mut bench, OTHER, STRANGER).stages(), [Stage::OtherFabric]);
+    assert_eq!(receive_probe(&mut bench, OTHER, NON_MEMBER).stages(), [Stage::OtherFabric]);
     for _ in 0..900 {
         for probe in run(&mut bench, 1) {
-            see(&mut bench, &probe::answer(&probe, STRANGER, OTHER));
+            see(&mut bench, &probe::answer(&probe, NON_MEMBER, OTHER));
         }
-        assert_eq!(bench.core.other_fabrics(bench.now), [STRANGER]);
+        assert_eq!(bench.core.other_fabrics(bench.now), [NON_MEMBER]);
     }
     run(&mut bench, 200);
     assert!(bench.core.other_fabrics(bench.now).is_empty() && !bench.core.is_link_shared());
@@ -135,15 +135,15 @@ fn another_fabric_is_listed_while_it_answers_and_for_some_minutes() {
 #[test]
 fn a_node_gives_addresses_again_when_the_server_proves_to_be_a_node() {
     let mut bench = started();
-    choose_for_a_minute(&mut bench, STRANGER);
+    choose_for_a_minute(&mut bench, NON_MEMBER);
     run(&mut bench, 3600);
     assert_eq!(bench.core.acting(), Mode::Proxy, "silence proves nothing");
-    assert!(hear_probe(&mut bench, OTHER, STRANGER).stages().contains(&Stage::Resumed));
+    assert!(receive_probe(&mut bench, OTHER, NON_MEMBER).stages().contains(&Stage::Resumed));
     run(&mut bench, 1);
     bench.lease(|kind| fixtures::plain(kind, MAC));
 
     let mut bench = yielded();
-    hear_probe(&mut bench, OTHER, SITE);
+    receive_probe(&mut bench, OTHER, SITE);
     run(&mut bench, 3600);
     assert_eq!(bench.core.acting(), Mode::Proxy, "no node answers a probe with an address");
 }

@@ -145,7 +145,7 @@ fn lease_after_probes(bench: &mut Bench, mac: [u8; 6]) -> Ipv4Addr {
     bench.lease(|kind| fixtures::plain(kind, mac))
 }
 
-/// The strongest claims of a stranger to each address of the pool.
+/// The strongest claims of an unknown client to each address of the pool.
 fn claims(state: LeaseState) -> Vec<LeaseRecord> {
     (100..200).map(|n| forged([6, 6, 6, 6, 6, n], Ipv4Addr::new(10, 0, 0, n), state, 1)).collect()
 }

@@ -101,7 +101,11 @@ impl Sent {
     }
 
     fn reason(&self, stage: Stage) -> &str {
-        self.events.iter().find(|event| event.stage == stage).and_then(|it| it.reason.as_deref()).unwrap()
+        self.events
+            .iter()
+            .find(|event| event.stage == stage)
+            .and_then(|event| event.reason.as_deref())
+            .unwrap()
     }
 }
 
@@ -444,7 +448,7 @@ fn exchange(bench: &mut Bench, client: &mut Client) -> (MessageType, Option<Outc
     let answers = on_link(bench, MAC, &message).messages;
     (
         v6::Message::from_bytes(&message).unwrap().msg_type(),
-        answers.first().and_then(|it| client.receive(now, it)),
+        answers.first().and_then(|answer| client.receive(now, answer)),
     )
 }
 
@@ -478,8 +482,8 @@ fn a_running_machine_keeps_asking_for_a_refused_address_and_ignores_other_fabric
     for _ in 0..3 {
         assert_eq!(exchange(&mut bench, &mut client), (MessageType::Request, refusal.clone()));
     }
-    let mut stranger = Client::new(identity, [1; 8], 5, None);
+    let mut outsider = Client::new(identity, [1; 8], 5, None);
     for _ in 0..3 {
-        assert_eq!(exchange(&mut bench, &mut stranger), (MessageType::Solicit, None));
+        assert_eq!(exchange(&mut bench, &mut outsider), (MessageType::Solicit, None));
     }
 }

@@ -112,7 +112,7 @@ fn a_silent_link_is_probed_for_a_minute() {
     bench.broadcast(plain(DISCOVER, [2, 0, 0, 0, 0, 1]));
     assert!(bench.core.awaits_frame(), "that was this computer's own client");
     let probes =
-        |sent: Vec<(Duration, Packet)>| sent.iter().filter(|it| probe::sender(&it.1).is_some()).count();
+        |sent: Vec<(Duration, Packet)>| sent.iter().filter(|entry| probe::sender(&entry.1).is_some()).count();
     assert_eq!(probes(run(&mut bench, 70 * SECOND)), 32);
     assert_eq!(probes(run(&mut bench, 200 * SECOND)), 0);
 }

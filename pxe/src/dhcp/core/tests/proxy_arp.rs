@@ -38,7 +38,8 @@ fn swept(device_claims: impl Fn(Ipv4Addr) -> bool) -> (Bench, BTreeSet<Ipv4Addr>
     for _ in 0..60 {
         let done = bench.wait(Duration::from_millis(50));
         let events = answer(&mut bench, done, &device_claims).events;
-        warnings += events.iter().filter(|it| it.reason.as_ref().unwrap().contains("proxy ARP")).count();
+        warnings +=
+            events.iter().filter(|event| event.reason.as_ref().unwrap().contains("proxy ARP")).count();
     }
     let blocked = bench.core.leases().filter(|lease| lease.state == LeaseState::Declined);
     let blocked = blocked.map(|lease| lease.address).collect();

@@ -25,7 +25,7 @@ fn operator() -> Config {
     Config { fabric: [1; 8], defers_to_fabrics: true, is_operator: true, reservations, ..config(1) }
 }
 
-fn hear_other_fabric(bench: &mut Bench) -> Done {
+fn detect_other_fabric(bench: &mut Bench) -> Done {
     let probe = probe::discover([2, 0, 0, 0, 9, 9], 1, OTHER_FABRIC, OTHER_NODE);
     bench.core.handle_packet(bench.now, &probe, Arrival::broadcast());
     drain(&mut bench.core)
@@ -43,8 +43,8 @@ fn a_new_fabric_finds_the_other_in_each_mode_and_answers_only_listed_machines() 
         let mut core = Core::new(Config { mode, ..operator() }, member(1)).unwrap();
         let probe = drain(&mut core);
         let mut bench = Bench { core, now: Time::ZERO };
-        let heard = see(&mut bench, &probe::answer(probe.reply(), OTHER_NODE, OTHER_FABRIC));
-        assert_eq!(heard.events[0].reason.as_deref(), Some(DEFERS_TO_FABRIC));
+        let done = see(&mut bench, &probe::answer(probe.reply(), OTHER_NODE, OTHER_FABRIC));
+        assert_eq!(done.events[0].reason.as_deref(), Some(DEFERS_TO_FABRIC));
         assert!(answers(&mut bench, MAC), "{mode:?}");
         bench.core.set_machines(BTreeSet::from([ClientKey::ethernet(MAC)]));
         assert!(!answers(&mut bench, UNLISTED), "{mode:?}");
@@ -63,19 +63,19 @@ fn the_probe_for_other_fabrics_reports_no_server() {
 fn a_request_that_waits_at_the_start_is_left_to_the_other_fabric() {
     let mut bench = Bench::new(Config { mode: Mode::Auto, ..operator() });
     assert!(bench.broadcast(fixtures::bios_ipxe(DISCOVER, UNLISTED)).is_silent());
-    hear_other_fabric(&mut bench);
+    detect_other_fabric(&mut bench);
     assert!(bench.wait(SECOND).sent.iter().all(|(packet, ..)| packet.chaddr() != UNLISTED));
 }
 
 #[test]
 fn the_configuration_or_the_absence_of_the_other_fabric_ends_the_restriction() {
     let mut bench = Bench::new(operator());
-    hear_other_fabric(&mut bench);
+    detect_other_fabric(&mut bench);
     bench.core.configure(bench.now, Config { defers_to_fabrics: false, ..operator() }).unwrap();
     assert!(answers(&mut bench, UNLISTED));
 
     let mut bench = Bench::new(operator());
-    hear_other_fabric(&mut bench);
+    detect_other_fabric(&mut bench);
     bench.wait(200 * SECOND);
     assert!(answers(&mut bench, UNLISTED));
 }
@@ -85,12 +85,12 @@ fn a_fabric_that_has_booted_a_machine_goes_on() {
     let mut bench = Bench::new(operator());
     bench.lease(|kind| fixtures::bios_ipxe(kind, MAC));
     bench.wait(10 * SECOND);
-    hear_other_fabric(&mut bench);
+    detect_other_fabric(&mut bench);
     assert!(answers(&mut bench, UNLISTED));
 
     // The operator's node restarts, and hears the other fabric before it knows its own machines.
     let mut bench = Bench::new(operator());
-    hear_other_fabric(&mut bench);
+    detect_other_fabric(&mut bench);
     bench.core.set_machines(BTreeSet::from([ClientKey::ethernet([2, 0, 0, 0, 4, 5])]));
     assert!(answers(&mut bench, UNLISTED));
 }
@@ -101,7 +101,7 @@ fn a_listed_machine_of_the_new_fabric_defers_too() {
         let mut bench =
             Bench::new(Config { own: ClientKey::ethernet(own), is_operator: false, ..operator() });
         bench.wait(age * SECOND);
-        hear_other_fabric(&mut bench);
+        detect_other_fabric(&mut bench);
         assert_eq!(answers(&mut bench, UNLISTED), !defers, "{own:?} after {age} s");
     }
 }

@@ -30,11 +30,11 @@ const FIVE_MINUTES: Duration = Duration::from_secs(300);
 enum Server {
     Absent,
     Broadcasts,
-    /// Its offer reaches only the client, as behind a switch with DHCP snooping.
+    /// The server's offer reaches only the client, as behind a switch with DHCP snooping.
     Unicasts,
-    /// It answers one node, and no other client.
+    /// The server answers one node, and no other client.
     Knows(u16),
-    /// It pings for three seconds before it answers, and then answers the client alone.
+    /// The server pings for three seconds before it answers, and then answers the client alone.
     Pings,
 }
 
@@ -54,7 +54,7 @@ struct Link {
     sent: usize,
     probes: usize,
     /// The answers of nodes to probes.
-    reminders: usize,
+    notices: usize,
     arp: Vec<Ipv4Addr>,
     /// The nodes that have offered an address.
     offers: Vec<Ipv4Addr>,
@@ -84,7 +84,7 @@ impl Link {
             frames: BTreeMap::new(),
             sent: 0,
             probes: 0,
-            reminders: 0,
+            notices: 0,
             arp: Vec::new(),
             offers: Vec::new(),
         };
@@ -132,7 +132,7 @@ impl Link {
         }
         for bytes in sent {
             let packet = Packet::parse(&bytes).unwrap();
-            let count = if packet.op == BOOT_REQUEST { &mut self.probes } else { &mut self.reminders };
+            let count = if packet.op == BOOT_REQUEST { &mut self.probes } else { &mut self.notices };
             *count += usize::from(probe::sender(&packet).is_some());
             let server = packet.address_option(OptionCode::ServerIdentifier);
             self.offers.extend(server.filter(|_| !packet.yiaddr.is_unspecified()));
@@ -227,7 +227,7 @@ fn all_nodes_yield_within_five_minutes_to_a_server_that_appears() {
         assert_eq!(link.proxies(), link.nodes.len(), "{server:?}");
         link.run(FIVE_MINUTES);
         assert!(link.probes <= most_probes, "{server:?}: {} probes", link.probes);
-        assert!(link.reminders <= 3 * link.probes, "{server:?}: {} reminders", link.reminders);
+        assert!(link.notices <= 3 * link.probes, "{server:?}: {} reminders", link.notices);
 
         // A new node finds the server itself. When the server has gone, the proxies stay proxies until a machine asks, and
         // tell a new node.
@@ -274,7 +274,7 @@ fn released_and_relayed_probes_put_off_no_probe() {
     let mut link = Link::new(20, SMALL);
     link.server = Server::Unicasts;
     let released = probe::discover(mac(999), 7, FABRIC, address(999));
-    let mut relayed = probe::discover_as(probe::Kind::Shared, mac(998), 7, FABRIC, address(998));
+    let mut relayed = probe::discover_as(probe::ProbeKind::Shared, mac(998), 7, FABRIC, address(998));
     relayed[24..28].copy_from_slice(&[10, 9, 0, 1]);
     for _ in 0..30 {
         link.send(released.clone(), None);

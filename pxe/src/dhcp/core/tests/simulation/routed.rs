@@ -11,7 +11,8 @@ fn racks(seed: u64, clients: usize, pool: u8) -> World {
 }
 
 fn assert_all_are_bound_in_their_racks(world: &World) {
-    let racks: Vec<_> = world.clients().map(|client| client.address().map(|it| it.octets()[2])).collect();
+    let racks: Vec<_> =
+        world.clients().map(|client| client.address().map(|address| address.octets()[2])).collect();
     assert!(racks.iter().zip((0..3).cycle()).all(|(rack, own)| *rack == Some(own)), "{racks:?}");
     assert_eq!((held_twice(world), &world.violations), (vec![], &vec![]));
 }

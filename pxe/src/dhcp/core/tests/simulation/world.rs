@@ -38,7 +38,7 @@ pub(super) enum Fault {
     PowerOnAll,
     /// Frames lost from now on, in percent.
     Loss(u8),
-    /// The same for DISCOVERs alone.
+    /// DISCOVERs lost from now on, in percent.
     LossOfDiscovers(u8),
     /// The router fails, and its relay with it; the nodes notice.
     SpineDown,
