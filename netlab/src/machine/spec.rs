@@ -42,11 +42,11 @@ impl Firmware {
 /// An OVMF build and its boot order.
 #[derive(Clone, Debug)]
 pub struct Uefi {
-    /// Its code.
+    /// The file with OVMF's code.
     pub code: PathBuf,
-    /// Its variables, which are copied for each machine.
+    /// The file with OVMF's variables, which is copied for each machine.
     pub variables: PathBuf,
-    /// Where it boots from. Each failed attempt takes more than a minute.
+    /// Where the firmware boots from. Each failed attempt takes more than a minute.
     pub boot: UefiBoot,
 }
 
@@ -124,20 +124,20 @@ impl DirectKernel {
 /// A machine without a display, with a virtio NIC and two serial ports.
 #[derive(Clone, Debug)]
 pub struct MachineSpec {
-    /// Its name in the lab.
+    /// The machine's name in the lab.
     pub name: String,
-    /// Its firmware.
+    /// The machine's firmware.
     pub firmware: Firmware,
-    /// Its memory.
+    /// The machine's memory.
     pub memory_mib: u32,
-    /// Its processors.
+    /// The number of processors.
     pub cpus: u8,
-    /// Its NICs, all on the same switch. It boots over the first; the others are at the PCI addresses
+    /// The number of NICs, all on one switch. The machine boots over the first; the others are at the PCI addresses
     /// `0000:00:11.0` and so on.
     pub nics: u8,
-    /// Its Ethernet address; the lab chooses one if `None`.
+    /// The machine's MAC address; the lab chooses one if `None`.
     pub mac: Option<Mac>,
-    /// The UUID of its mainboard. Without one DHCP option 97 is all zeros, the same for every machine.
+    /// The UUID of the mainboard. Without one DHCP option 97 is all zeros, the same for every machine.
     pub uuid: Option<String>,
     /// Whether the guest can reboot. Otherwise a reboot powers it off, which ends failed boots early.
     pub reboots: bool,

@@ -28,7 +28,7 @@ const START_LOW: u8 = 0x0d;
 pub struct ScreenText {
     /// What a monitor shows.
     pub visible: String,
-    /// The lines that have scrolled off the top, the oldest first. The NIC holds up to 179.
+    /// The lines that have scrolled off the top, the oldest first. The VGA card holds up to 179.
     pub scrolled: String,
 }
 
@@ -78,12 +78,12 @@ fn human(monitor: &Path, line: &str) -> Result<Value, String> {
     qmp::execute(monitor, "human-monitor-command", &json!({"command-line": line}))
 }
 
-/// Decodes the NIC's `memory`, which is shown from the cell `start` on.
+/// Decodes the VGA card's `memory`, which is shown from the cell `start` on.
 ///
 /// Linux scrolls by moving the start. At the end of the memory it copies the lines that stay to the beginning.
 fn decode(memory: &[u8], start: usize) -> ScreenText {
     let rows: Vec<String> =
-        memory.as_chunks::<{ COLUMNS * CELL_BYTES }>().0.iter().map(|it| row(it)).collect();
+        memory.as_chunks::<{ COLUMNS * CELL_BYTES }>().0.iter().map(|cells| row(cells)).collect();
     let first = start / COLUMNS;
     let copied = rows.len().saturating_sub(ROWS - 1);
     let oldest = rows.iter().take(copied).skip(first + ROWS);
@@ -131,7 +131,8 @@ mod tests {
 
     #[test]
     fn lines_keep_their_order_when_the_memory_wraps_around() {
-        let lines = |range: std::ops::Range<usize>| range.map(|it| format!("{it}\n")).collect::<String>();
+        let lines =
+            |range: std::ops::Range<usize>| range.map(|number| format!("{number}\n")).collect::<String>();
         for (count, oldest) in [(3, 0), (100, 0), (204, 0), (205, 25), (300, 120), (500, 320)] {
             let screen = printed(count);
             let top = count.saturating_sub(ROWS);

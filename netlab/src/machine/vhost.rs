@@ -19,7 +19,7 @@ const REPLY_FLAGS: u32 = 0b101;
 /// A request.
 pub(super) struct Request {
     number: u32,
-    /// Its content. Two numbers of 32 bits share a word.
+    /// The request's payload. Two numbers of 32 bits share a word.
     pub(super) words: Vec<u64>,
     pub(super) files: Vec<File>,
 }
