@@ -4,11 +4,13 @@
 
 mod blocks;
 mod commands;
+mod contents;
 pub(crate) mod declared;
 mod examples;
 mod figures;
-mod handbook;
+mod first_examples;
 mod interfaces;
+mod pasted;
 mod promises;
 mod shell;
 mod written_tables;
@@ -180,8 +182,7 @@ fn the_reference_of_configuration_fields_is_up_to_date() {
     for (name, definition) in schema["definitions"].as_object().unwrap() {
         let base = [("node", "layer"), ("group", "layer"), ("layer", "system")]
             .into_iter()
-            .find(|it| it.0 == name)
-            .map(|it| it.1);
+            .find_map(|(derived, base)| (derived == name).then_some(base));
         let more = base.map_or_default(|base| format!("It also has all fields of [{base}](#{base}).\n\n"));
         page += &format!(
             "\n## {name}\n\n{more}{}",
@@ -238,26 +239,12 @@ fn broken_links(page: &Path) -> Vec<String> {
 }
 
 #[test]
-fn no_link_is_broken_and_the_contents_list_every_page() {
-    let pages = files("docs", "md");
-    let contents = prose(&root().join("docs/SUMMARY.md"));
-    for page in pages.iter().filter(|page| !page.ends_with("SUMMARY.md")) {
-        let link = format!("({})", page.strip_prefix(root().join("docs")).unwrap().display());
-        assert!(contents.contains(&link), "docs/SUMMARY.md lacks {link}");
-    }
-    for page in pages.into_iter().chain(["README.md", "CHANGELOG.md"].map(|name| root().join(name))) {
+fn no_link_is_broken() {
+    for page in
+        files("docs", "md").into_iter().chain(["README.md", "CHANGELOG.md"].map(|name| root().join(name)))
+    {
         assert_eq!(broken_links(&page), [""; 0], "{}", page.display());
     }
-}
-
-#[test]
-fn the_handbook_can_be_read_in_an_evening() {
-    let contents = prose(&root().join("docs/SUMMARY.md"));
-    let (handbook, _) = contents.split_once("# Recipes").unwrap();
-    let pages = handbook.split("](").skip(1).filter_map(|rest| rest.split(')').next());
-    let texts = pages.map(|page| fs::read_to_string(root().join("docs").join(page)).unwrap());
-    let words: usize = texts.map(|text| text.split_whitespace().count()).sum();
-    assert!(words <= 20_000, "the handbook has {words} words: move rare cases to the reference");
 }
 
 #[test]

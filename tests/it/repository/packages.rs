@@ -44,8 +44,9 @@ pub(crate) fn cargo_install_line() -> String {
 /// Returns the names of the manual pages that the command with these `words` needs, with their options.
 fn commands(words: &[&str]) -> Vec<(String, Vec<String>)> {
     let help = String::from_utf8(run(Command::new(program()).args(words).arg("--help")).stdout).unwrap();
-    let section =
-        |title| help.lines().skip_while(move |line| *line != title).skip(1).take_while(|it| !it.is_empty());
+    let section = |title| {
+        help.lines().skip_while(move |line| *line != title).skip(1).take_while(|line| !line.is_empty())
+    };
     let options = section("Options:").filter_map(|line| line.split(' ').find(|word| word.starts_with("--")));
     let mut all = vec![([&["bootfabric"], words].concat().join("-"), options.map(str::to_owned).collect())];
     for name in crate::repository::manual::subcommands(&help) {
@@ -152,7 +153,8 @@ fn programs_that_only_some_labs_need_are_listed_and_stop_only_those() {
     let check = run(&["lab", "check"]);
     let said = String::from_utf8_lossy(&check.stdout);
     assert!(
-        check.status.success() && ["swtpm", "ipmi_sim", "sbsign"].iter().all(|it| said.contains(it)),
+        check.status.success()
+            && ["swtpm", "ipmi_sim", "sbsign"].iter().all(|program| said.contains(program)),
         "{check:?}"
     );
     let json: serde_json::Value = serde_json::from_slice(&run(&["lab", "check", "--json"]).stdout).unwrap();

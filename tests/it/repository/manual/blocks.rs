@@ -108,7 +108,7 @@ impl Page {
     pub(super) fn inline_code(&self) -> Vec<String> {
         let mut code = Vec::new();
         for paragraph in self.text.replace("```", "").split("\n\n") {
-            code.extend(paragraph.split('`').skip(1).step_by(2).map(|it| it.replace('\n', " ")));
+            code.extend(paragraph.split('`').skip(1).step_by(2).map(|span| span.replace('\n', " ")));
         }
         code
     }

@@ -176,9 +176,9 @@ fn a_wrong_command_line_would_be_found() {
 /// Returns the names of `command` and the commands below it that have `--json`, each after `above`.
 fn with_json(above: &str, command: &clap::Command) -> Vec<String> {
     let name = format!("{above} {}", command.get_name()).trim().to_owned();
-    let below = command.get_subcommands().filter(|it| !it.is_hide_set());
-    let mut names: Vec<String> = below.flat_map(|it| with_json(&name, it)).collect();
-    if command.get_arguments().any(|it| it.get_long() == Some("json") && !it.is_hide_set()) {
+    let below = command.get_subcommands().filter(|below| !below.is_hide_set());
+    let mut names: Vec<String> = below.flat_map(|subcommand| with_json(&name, subcommand)).collect();
+    if command.get_arguments().any(|option| option.get_long() == Some("json") && !option.is_hide_set()) {
         names.push(name);
     }
     names

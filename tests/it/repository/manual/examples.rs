@@ -130,7 +130,7 @@ impl Reader {
         // With `--subnet` the check needs no fabric, so the images need not be built.
         let subnet = self.init.iter().skip_while(|word| *word != "--subnet").nth(1);
         let mut words =
-            vec!["config", "check", "cluster", "--subnet", subnet.map_or("10.77.0.0/22", |it| it)];
+            vec!["config", "check", "cluster", "--subnet", subnet.map_or("10.77.0.0/22", String::as_str)];
         let has_secrets = ["secret", "encrypted"].iter().any(|key| !values_of(table, key).is_empty());
         if has_secrets || self.init.iter().any(|word| word == "--private") {
             words.push("--private");
@@ -229,7 +229,7 @@ fn failures_in_page(reader: &Reader, blocks: &[Block]) -> Vec<String> {
     for (at, block) in blocks.iter().enumerate() {
         let template = blocks[at..].iter().find(|later| later.kind == Kind::Template);
         let checked = match block.kind {
-            Kind::Toml => reader.check_toml(&block.text, template.map(|it| it.text.as_str())),
+            Kind::Toml => reader.check_toml(&block.text, template.map(|block| block.text.as_str())),
             Kind::Template => check_template(&blocks[..at]),
             Kind::Steps => check_steps(&block.text),
             Kind::Csv => reader.check_csv(&block.text),
@@ -270,7 +270,8 @@ fn every_file_beside_the_pages_passes_its_check() {
 
 #[test]
 fn the_context_has_nothing_that_no_example_needs() {
-    let blocks: Vec<_> = pages().iter().flat_map(Page::blocks).filter(|it| it.kind == Kind::Toml).collect();
+    let blocks: Vec<_> =
+        pages().iter().flat_map(Page::blocks).filter(|block| block.kind == Kind::Toml).collect();
     let context = context();
     for name in context.files.keys().chain(context.fragments.keys()) {
         assert!(blocks.iter().any(|block| block.text.contains(name)), "{name}");

@@ -18,7 +18,7 @@ fn the_readme_and_each_guide_have_their_promises_listed() {
     let listed: BTreeSet<_> = list.lines().filter_map(|line| line.strip_prefix("## ")).collect();
     let pages = pages();
     let names = pages.iter().map(|page| page.name.as_str());
-    let guides = names.filter(|name| name.starts_with("docs/guide/"));
+    let guides = names.filter(|name| name.starts_with("docs/0"));
     assert_eq!(listed, guides.chain(["README.md"]).collect());
 }
 

@@ -1,13 +1,10 @@
-//! Checks each configuration of the handbook against the images of the handbook's recipes.
-
-use std::fs;
+//! Checks the configurations that a reader meets first against the images of the first recipes.
 
 use testkit::parts::{self, KERNEL};
 use toml::Table;
 
-use super::blocks::{Block, Kind, Page, assert_none, pages, with_values};
+use super::blocks::{Block, Kind, assert_none, pages, with_values};
 use super::examples::{Reader, values_of};
-use super::root;
 
 /// The files of Debian's packages that `config check` looks for. Every recipe installs the first row.
 const FILES: [(&str, &str); 6] = [
@@ -28,15 +25,24 @@ const TEXTS: [(&str, &str); 6] = [
     ("etc/ssh/sshd_config", "Include /etc/ssh/sshd_config.d/*.conf\n"),
 ];
 
-/// Returns the TOML of the README and of the handbook: the recipes, and the configurations.
+/// The pages whose examples need no package that the first recipes lack.
+const PAGES: [&str; 9] = [
+    "README.md",
+    "docs/01-getting-started/01-first-boot.md",
+    "docs/02-images/01-build.md",
+    "docs/03-configuration/01-basics.md",
+    "docs/04-networking/01-basics.md",
+    "docs/04-networking/03-existing-dhcp.md",
+    "docs/06-operations/01-update.md",
+    "docs/06-operations/06-servers.md",
+    "docs/07-security/01-basics.md",
+];
+
+/// Returns the TOML of the [`PAGES`]: the recipes, and the configurations.
 fn examples() -> (Vec<Block>, Vec<Block>) {
-    let summary = fs::read_to_string(root().join("docs/SUMMARY.md")).unwrap();
-    let handbook = summary.split("\n# ").find(|part| part.starts_with("Handbook")).unwrap();
-    let is_listed = |page: &Page| {
-        page.name == "README.md" || handbook.contains(&format!("({})", page.name.trim_start_matches("docs/")))
-    };
-    let blocks = pages().into_iter().filter(is_listed).flat_map(|page| page.blocks());
-    let toml = blocks.filter(|block| block.kind == Kind::Toml && !block.text.contains("changes = "));
+    let listed = pages().into_iter().filter(|page| PAGES.contains(&page.name.as_str()));
+    let blocks = listed.flat_map(|page| page.blocks());
+    let toml = blocks.filter(|block| block.kind == Kind::Toml);
     toml.partition(|block| block.text.contains("suite = "))
 }
 
@@ -110,13 +116,13 @@ fn check_recipes(build: fn(&str) -> Reader) {
 }
 
 #[test]
-fn the_recipes_of_the_handbook_have_the_packages_that_its_configurations_need() {
+fn the_first_recipes_have_the_packages_that_the_first_configurations_need() {
     check_recipes(with_imitation);
 }
 
 #[test]
 #[ignore = "verify: installs two real Debians"]
-fn the_configurations_of_the_handbook_pass_their_check_with_its_real_images() {
+fn the_first_configurations_pass_their_check_with_real_images() {
     if netlab::ready_or_skip().unwrap() {
         check_recipes(with_debian);
     }
