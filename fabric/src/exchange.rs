@@ -26,7 +26,7 @@ pub mod sim;
 pub mod source;
 
 pub use ban::{BadChunk, Ban};
-pub use core::{Holding, PeerHint, Priority, ShareReport};
+pub use core::{PeerHint, PeerHolding, Priority, ShareReport};
 pub use driver::{Exchange, ExchangeHandle, Fetch, FetchError, Messenger, Progress, Report};
 pub use event::ExchangeEvent;
 pub use fallback::FallbackSource;

@@ -92,7 +92,7 @@ pub use bulk_source::BulkSource;
 pub use handle::{MemberCheck, PeerInfo, SendError, SwarmHandle};
 pub use key::{KeyError, MalformedKey, NodeKey, NodePublicKey};
 pub use member::{
-    Keeping, MAX_NAME, MAX_RACK, MAX_VERSION, MemberError, MemberInfo, MemberIpv6, OwnRoot, is_rack,
+    MAX_NAME, MAX_RACK, MAX_VERSION, MemberError, MemberInfo, MemberIpv6, OwnRoot, RetentionInfo, is_rack,
 };
 pub use objects::{ObjectError, ObjectSource};
 pub use protocol::{FabricTag, ProtocolRange};

@@ -49,7 +49,7 @@ pub struct Probe {
 
 /// What the firewall has done with a [`Probe`], which meets the rules of both directions.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Fate {
+pub enum Verdict {
     /// The probe has passed the rules of both directions.
     Passed,
     /// The rules for outgoing packets have dropped the probe, so those for incoming packets have not seen it.
@@ -62,7 +62,7 @@ pub enum Fate {
 ///
 /// # Errors
 /// If the interface is not up, or the process lacks `CAP_NET_RAW`.
-pub fn test(interface: &str, probes: &[Probe]) -> io::Result<Vec<Fate>> {
+pub fn test(interface: &str, probes: &[Probe]) -> io::Result<Vec<Verdict>> {
     let mut sockets = Vec::new();
     for probe in probes {
         let socket = probe.open(interface)?;
@@ -76,9 +76,9 @@ pub fn test(interface: &str, probes: &[Probe]) -> io::Result<Vec<Fate>> {
     let mut fates = Vec::new();
     for (probe, socket) in probes.iter().zip(sockets) {
         fates.push(match socket {
-            Some(socket) if probe.arrives(&socket, deadline)? => Fate::Passed,
-            Some(_) => Fate::DroppedIncoming,
-            None => Fate::DroppedOutgoing,
+            Some(socket) if probe.arrives(&socket, deadline)? => Verdict::Passed,
+            Some(_) => Verdict::DroppedIncoming,
+            None => Verdict::DroppedOutgoing,
         });
     }
     Ok(fates)

@@ -179,7 +179,7 @@ impl Session {
             self.turn.replace(Some(self.target.home()?.lock_proposer(proposer)?));
         }
         let result = self.open().and_then(|fabric| {
-            let view = self.view(&fabric, request.demand())?;
+            let view = self.view(&fabric, request.node_requirement())?;
             let Planned { notes, result } = plan::plan(&view, &self.author, request);
             self.print_notes(&notes)?;
             let (plan, outcome) = result?;

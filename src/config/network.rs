@@ -35,7 +35,7 @@ pub const BOOT_VLAN: &str = "boot.";
 
 /// The boot network, as the first stage and the lease configure it.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Base {
+pub struct BootNetwork {
     /// The NIC that the firmware booted over.
     pub port: String,
     /// The MAC address of the boot NIC.
@@ -58,7 +58,7 @@ pub struct Base {
     pub mtu: Option<u32>,
 }
 
-impl Base {
+impl BootNetwork {
     /// Returns the machine's addresses in the fabric.
     pub fn addresses(&self) -> Vec<IpNet> {
         self.families.on_link(self.address)

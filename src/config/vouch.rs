@@ -22,7 +22,7 @@ const FIRST_USER_PORT: u16 = 1024;
 
 /// The latest boot step that nodes have seen of a machine's firmware. Records depend on the order: add variants last.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
-pub enum Sighting {
+pub enum BootObservation {
     /// A node has answered its PXE request, and the machine has taken this address.
     At(Ipv4Addr),
     /// A node has answered its PXE request, and has not seen which address another server has given it.
@@ -60,7 +60,7 @@ pub fn check_boot(
     configuration: &Configuration,
     request: &Request,
     source: Source,
-    sighting: Option<Sighting>,
+    sighting: Option<BootObservation>,
 ) -> Result<(), Refusal> {
     if source.port >= FIRST_USER_PORT {
         return Err(Refusal::UserPort);
@@ -71,9 +71,9 @@ pub fn check_boot(
     let taken = match sighting {
         None if fixed.is_some_and(is_from_site) && source.address == fixed => return Ok(()),
         None => return Err(Refusal::NoPxeRequest),
-        Some(Sighting::OtherImage) => return Err(Refusal::OtherImage),
-        Some(Sighting::At(address)) => Some(address),
-        Some(Sighting::Unaddressed) => None,
+        Some(BootObservation::OtherImage) => return Err(Refusal::OtherImage),
+        Some(BootObservation::At(address)) => Some(address),
+        Some(BootObservation::Unaddressed) => None,
     };
     let address = source.address.ok_or(Refusal::OtherAddress)?;
     // A first stage that no boot script has given an address asks DHCP itself, and may get another one.
@@ -166,15 +166,15 @@ mod tests {
         let configuration = configuration("");
         let request = request(&TrustRoot::from_bytes([1; 32]), 1, None);
         let root = Source { address: Some(OWN), port: 1023, holder: None };
-        let seen = Some(Sighting::At(OWN));
-        let unaddressed = Some(Sighting::Unaddressed);
+        let seen = Some(BootObservation::At(OWN));
+        let unaddressed = Some(BootObservation::Unaddressed);
         for (source, sighting, expected) in [
             (root, seen, Ok(())),
             (Source { port: 1024, ..root }, seen, Err(Refusal::UserPort)),
             (root, None, Err(Refusal::NoPxeRequest)),
             (Source { holder: Some(mac(1)), ..root }, None, Err(Refusal::NoPxeRequest)),
-            (root, Some(Sighting::OtherImage), Err(Refusal::OtherImage)),
-            (root, Some(Sighting::At([10, 77, 0, 21].into())), Err(Refusal::OtherAddress)),
+            (root, Some(BootObservation::OtherImage), Err(Refusal::OtherImage)),
+            (root, Some(BootObservation::At([10, 77, 0, 21].into())), Err(Refusal::OtherAddress)),
             (Source { address: None, ..root }, seen, Err(Refusal::OtherAddress)),
             (root, unaddressed, Err(Refusal::OtherAddress)),
             (Source { holder: Some(mac(9)), ..root }, unaddressed, Err(Refusal::OtherAddress)),

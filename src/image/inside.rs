@@ -43,14 +43,14 @@ const MAX_ANSWER: u64 = 16 << 20;
 
 /// A root that is ready for commands.
 #[derive(Debug)]
-pub struct Inside<'a> {
+pub struct PreparedRoot<'a> {
     root: &'a Path,
     mounted: Vec<PathBuf>,
     /// An empty file that was created to mount the name servers on.
     created: Option<PathBuf>,
 }
 
-impl Drop for Inside<'_> {
+impl Drop for PreparedRoot<'_> {
     fn drop(&mut self) {
         for path in self.mounted.iter().rev() {
             // If this fails, the path is unmounted when the process ends.
@@ -62,7 +62,7 @@ impl Drop for Inside<'_> {
     }
 }
 
-impl<'a> Inside<'a> {
+impl<'a> PreparedRoot<'a> {
     /// Mounts the usual filesystems in `root`. The caller must be in a mount namespace of its own.
     pub fn prepare(root: &'a Path) -> anyhow::Result<Self> {
         let mut inside = Self::without_name_servers(root)?;
@@ -70,7 +70,7 @@ impl<'a> Inside<'a> {
         Ok(inside)
     }
 
-    /// Like [`Inside::prepare`], but `/etc/resolv.conf` is the root's own, and can be written.
+    /// Like [`PreparedRoot::prepare`], but `/etc/resolv.conf` is the root's own, and can be written.
     pub(crate) fn without_name_servers(root: &'a Path) -> anyhow::Result<Self> {
         let mut inside = Self { root, mounted: Vec::new(), created: None };
         for name in ["dev", "proc", "run", "sys"] {

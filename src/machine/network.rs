@@ -37,7 +37,7 @@ use config::network::attempts::Attempts;
 use config::network::links::{Links, Route, Step, Tuning, share_subnet, steps};
 use config::network::nics;
 use config::network::resolve::{Mistake, resolve};
-use config::network::{BOOT_VLAN, Base};
+use config::network::{BOOT_VLAN, BootNetwork};
 use ipnet::{IpNet, Ipv4Net};
 use linux::mac::Mac;
 use model::families::Families;
@@ -56,7 +56,7 @@ const ROUTES: &str = "/proc/net/route";
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct State {
     /// What the first stage and the lease have set.
-    pub base: Base,
+    pub base: BootNetwork,
     /// What is set now.
     pub links: Links,
     /// A change that is not yet confirmed.
@@ -83,7 +83,7 @@ pub struct NetworkTrial {
 
 impl State {
     /// Returns the state of a machine on which nothing was set yet.
-    pub fn new(base: Base) -> Self {
+    pub fn new(base: BootNetwork) -> Self {
         Self { links: base.links(), base, trial: None, awaited: Vec::new() }
     }
 
@@ -105,7 +105,16 @@ impl State {
         }
         let (port, vlan) = nic_of(interface);
         let gateway = gateway(interface)?;
-        Ok(Self::new(Base { port, vlan, mac, address, families, gateway, routes: [].into(), mtu: None }))
+        Ok(Self::new(BootNetwork {
+            port,
+            vlan,
+            mac,
+            address,
+            families,
+            gateway,
+            routes: [].into(),
+            mtu: None,
+        }))
     }
 
     /// Writes the state to the node's state directory.
@@ -201,7 +210,7 @@ impl State {
     ///
     /// # Errors
     /// The step that failed. The earlier ones are reverted.
-    pub fn rebase(&mut self, base: Base, configured: &BTreeSet<Route>) -> Result<(), NetlinkError> {
+    pub fn rebase(&mut self, base: BootNetwork, configured: &BTreeSet<Route>) -> Result<(), NetlinkError> {
         let name = self.interface().to_owned();
         let next = base.replacing(&self.base, &self.links, &name, configured);
         // Adding is repeatable, and removing what is gone succeeds.
@@ -341,7 +350,7 @@ mod tests {
         }
         let lab = netlab::Lab::new("addresses").unwrap();
         let host = lab.host("host", &lab.switch("sw0").unwrap()).unwrap();
-        let base = Base {
+        let base = BootNetwork {
             families: Families::Ipv4,
             port: host.interface().into(),
             mac: linux::mac::Mac([2; 6]),

@@ -100,7 +100,7 @@ pub fn plain(version: &str, release: ObjectId) -> &str {
 }
 
 /// Returns the heads of all builds whose names begin with `prefix`, each with its release and the version that names it.
-pub fn below<'a>(
+pub fn with_prefix<'a>(
     heads: &'a Heads,
     prefix: &'a str,
 ) -> impl Iterator<Item = (&'a KnownHead, ObjectId, String)> {
@@ -116,7 +116,7 @@ pub fn below<'a>(
 
 /// Returns the releases of all versions, and those that are released.
 pub fn releases(heads: &Heads) -> impl Iterator<Item = ObjectId> {
-    let built = below(heads, "version/").map(|(_, release, _)| release);
+    let built = with_prefix(heads, "version/").map(|(_, release, _)| release);
     built.chain(heads.below("image/").filter_map(|known| known.head.object()))
 }
 
@@ -125,7 +125,7 @@ fn builds_named(heads: &Heads, image: &str, version: &str, arch: Arch) -> Vec<Ob
     let prefix = format!("version/{image}/{version}");
     let end = format!("/{arch}");
     let mut all = Vec::new();
-    for (known, release, name) in below(heads, &prefix) {
+    for (known, release, name) in with_prefix(heads, &prefix) {
         if known.head.name.ends_with(&end) && (name == version || name == exact(version, release)) {
             all.push(release);
         }
@@ -149,7 +149,7 @@ pub fn named_by(heads: &Heads, decision: &str, image: &str, version: &str, arch:
 
 /// Returns the release that the signer of the head called `decision` meant by a version.
 /// `None` if the head does not say: the version then means what it names now.
-pub fn meant(heads: &Heads, decision: &str, image: &str, version: &str, arch: Arch) -> Option<BuildLookup> {
+pub fn look_up(heads: &Heads, decision: &str, image: &str, version: &str, arch: Arch) -> Option<BuildLookup> {
     let build = named_by(heads, decision, image, version, arch)?;
     let usual = find(heads, image, version, arch).filter(|release| build.is(*release));
     let other = || builds_named(heads, image, version, arch).into_iter().find(|release| build.is(*release));
@@ -165,5 +165,5 @@ pub fn meant(heads: &Heads, decision: &str, image: &str, version: &str, arch: Ar
 /// Returns the version that names `release`, if it is a build of `image`.
 pub fn version(heads: &Heads, image: &str, release: ObjectId) -> Option<String> {
     let prefix = format!("version/{image}/");
-    below(heads, &prefix).find(|(_, id, _)| *id == release).map(|(_, _, version)| version)
+    with_prefix(heads, &prefix).find(|(_, id, _)| *id == release).map(|(_, _, version)| version)
 }

@@ -262,7 +262,7 @@ mod tests {
                 identity.source = KeySource::Memory;
             }),
             ("had a key from the TPM, and has a key from a UEFI", |identity| {
-                identity.source = KeySource::Variable
+                identity.source = KeySource::Variable;
             }),
             ("password", |identity| {
                 identity.source = KeySource::Memory;

@@ -5,7 +5,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::version::Version;
 
-/// The file of a first stage with its [`Stamp`]. Those of 0.6.0 and earlier releases lack it.
+/// The file of a first stage with its [`ProgramStamp`]. Those of 0.6.0 and earlier releases lack it.
 pub const STAMP_FILE: &str = "etc/bootfabric/program.json";
 
 /// The file of a first stage with the ids of the builds that upgrades have replaced by it, one on each line.
@@ -13,7 +13,7 @@ pub const EARLIER_BUILDS_FILE: &str = "etc/bootfabric/earlier-builds";
 
 /// Identifies the program of a first stage.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Stamp {
+pub struct ProgramStamp {
     /// The hash of `/init`.
     pub hash: Hash,
     /// The program's version; `None` if the operator has named its file with `--program`.

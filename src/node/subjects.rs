@@ -23,7 +23,7 @@ use ::fabric::store::Blob;
 use config::network::serving::NewAddress;
 use fleet::facts::Lazy;
 use operator::marks::Generations;
-use pxe::dhcp::host::Holding;
+use pxe::dhcp::host::ClientLease;
 
 pub(crate) use self::channel::{
     Client, Input, Reader, Requests, Revision, Shared, Writer, any_change, requests,
@@ -168,7 +168,7 @@ subjects! {
         /// The interface that has the node's address.
         link: Link,
         /// The DHCP lease of this machine's address.
-        lease: Holding,
+        lease: ClientLease,
         /// The interface's new address, with which the node must start again.
         new_address: Option<NewAddress>,
         /// Whether the node has checked that it can serve, whatever the result.

@@ -308,7 +308,7 @@ impl<'a> Chooser<'a> {
         if foreign::is_local_disk(self.heads, image) {
             return Ok(Boot { image: image.to_owned(), release: None, reason });
         }
-        let release = release_meant(self.heads, decision, image, arch)?;
+        let release = resolve_release(self.heads, decision, image, arch)?;
         let (name, version) = split(image);
         let is_exact =
             version.is_some_and(|version| builds::find(self.heads, name, version, arch) == Some(release));
@@ -328,9 +328,9 @@ struct NotReceived(String);
 ///
 /// # Errors
 /// If there is none for `arch`, or another build has taken its name.
-pub fn release_meant(heads: &Heads, decision: &str, image: &str, arch: Arch) -> anyhow::Result<ObjectId> {
+pub fn resolve_release(heads: &Heads, decision: &str, image: &str, arch: Arch) -> anyhow::Result<ObjectId> {
     let (name, version) = split(image);
-    match version.and_then(|version| builds::meant(heads, decision, name, version, arch)) {
+    match version.and_then(|version| builds::look_up(heads, decision, name, version, arch)) {
         Some(BuildLookup::Release(release)) => Ok(release),
         Some(BuildLookup::NotReceived) => Err(NotReceived(image.to_owned()).into()),
         Some(BuildLookup::Removed) => {

@@ -45,7 +45,7 @@ pub use self::obstacle::{Obstacle, ObstacleKind};
 pub use self::report::{Finding, Service, report};
 pub use self::unknown::Withheld;
 pub use self::usage::{Arrival, Observed, Usage};
-use crate::choice::{BootingMachine, Chooser, release_meant};
+use crate::choice::{BootingMachine, Chooser, resolve_release};
 use crate::machines::{Machine, Stage};
 use crate::rollouts::{Choices, borrowed};
 
@@ -324,7 +324,10 @@ impl<'a> ColdStart<'a> {
     /// Returns the releases that the rollout of `group` means by `label`: one for each architecture that has it.
     pub(crate) fn rolled_out(&self, group: &str, label: &str) -> Vec<ObjectId> {
         let head = format!("{HEAD}{group}");
-        arch::ALL.into_iter().filter_map(|arch| release_meant(self.heads, &head, label, arch).ok()).collect()
+        arch::ALL
+            .into_iter()
+            .filter_map(|arch| resolve_release(self.heads, &head, label, arch).ok())
+            .collect()
     }
 }
 

@@ -133,7 +133,7 @@ pub fn settle(signer: &mut Signer<'_>, chosen: &KnownHead, statuses: &[RolloutSt
             signer.sign_draft(Draft { number: chosen.head.generation, ..draft })
         }
         Subject::Released { .. } if is_lost => {
-            let is_built = |release| builds::below(heads, "version/").any(|(_, id, _)| id == release);
+            let is_built = |release| builds::with_prefix(heads, "version/").any(|(_, id, _)| id == release);
             ensure!(chosen.head.object().is_none_or(is_built), REMOVED);
             signer.sign_draft(draft)
         }

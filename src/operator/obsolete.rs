@@ -31,7 +31,7 @@ pub fn dead<'a>(
 ) -> Vec<(&'a KnownHead, Vec<u8>)> {
     let listed: HashSet<String> = configuration.names().map(str::to_ascii_lowercase).collect();
     // The node in a version without a number reads no archives, and would admit a revoked machine.
-    let has_old_nodes = builds::below(heads, "version/").any(|(known, ..)| known.basis.number == 0);
+    let has_old_nodes = builds::with_prefix(heads, "version/").any(|(known, ..)| known.basis.number == 0);
     let is_dead = |known: &&KnownHead| {
         let head = &known.head;
         let is_old = now.is_some_and(|now| now.saturating_sub(known.signed_at.unwrap_or(0)) > RECENT);

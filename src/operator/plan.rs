@@ -245,7 +245,7 @@ impl Refused {
 
 /// Refuses a plan that must know which machines run, if the node is cut off.
 fn require_contact(view: &View<'_>, remedy: &str) -> Result<(), Refused> {
-    if view.sight == ClusterView::CutOff {
+    if view.cluster_view == ClusterView::CutOff {
         Err(Refused::cut_off("it is unknown which machines run", remedy))
     } else {
         Ok(())
@@ -435,7 +435,7 @@ fn claim_versions(view: &View<'_>, after: &Choices<'_>, signer: &mut Signer<'_>)
     needs.retain(|need| need.why.is_use() && !before.iter().any(|known| known.is_same_choice(need)));
     let claimed: HashSet<ObjectId> = needs.iter().map(|need| need.release).collect();
     let heads = &view.fabric.heads;
-    for (known, release, _) in builds::below(heads, "version/") {
+    for (known, release, _) in builds::with_prefix(heads, "version/") {
         // Both builds of a name in conflict stay anyway.
         if claimed.contains(&release) && heads.lost_of(&known.head.name).is_empty() {
             signer.use_version(&known.head.name)?;

@@ -140,7 +140,7 @@ pub enum NodeRequirement {
 impl Request {
     /// Returns how much the request depends on the node on this computer.
     #[must_use]
-    pub fn demand(&self) -> NodeRequirement {
+    pub fn node_requirement(&self) -> NodeRequirement {
         match self {
             Self::SetConfig(set) if set.waves.is_some() => NodeRequirement::Turns,
             Self::StartRollout(_) | Self::Reboot(_) | Self::Upgrade(_) | Self::TakeBack { .. } => {

@@ -10,7 +10,7 @@ use fabric::heads::Heads;
 use fabric::id::{Hash, ObjectId};
 use fabric::trust::{Head, Settings, SignedSettings, decode_configuration};
 use rollout::status::{Details, RolloutMachine, RolloutStatus};
-use rollout::{Action, HEAD, Kind, Knowledge, Progress, Reports, Rollout, Scope};
+use rollout::{Action, FabricState, HEAD, Kind, Progress, Reports, Rollout, Scope};
 
 use crate::choice::Chooser;
 use crate::publish::{Draft, Fabric, Intent, LEAP, Publication, Signer, leap};
@@ -115,7 +115,7 @@ impl Fabric {
     pub fn rollout_statuses(&self, seen: &[RolloutStatus]) -> Vec<RolloutStatus> {
         let mut statuses = Vec::new();
         for (scope, rollout) in self.rollouts() {
-            let nothing = Knowledge { rollouts: &[], reports: &Reports::new(), online: &BTreeSet::new() };
+            let nothing = FabricState { rollouts: &[], reports: &Reports::new(), online: &BTreeSet::new() };
             let mut status =
                 RolloutStatus::new(scope, &Progress::new(&rollout, false, nothing), |_| Details::default());
             if let Some(seen) =

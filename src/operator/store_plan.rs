@@ -11,7 +11,9 @@ use std::collections::BTreeMap;
 
 use fabric::id::{BlobId, ObjectId};
 
-pub use self::facts::{Amount, Build, Duty, Own, ReleaseFacts, Role, Room, RootFacts, Standing, StoreFacts};
+pub use self::facts::{
+    Amount, Build, DiskSpace, Duty, ReleaseFacts, Role, RootFacts, RunningRelease, SignatureState, StoreFacts,
+};
 
 /// What happens to a release or a root.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -41,7 +43,7 @@ pub enum KeepReason {
     /// The node does not know its own release yet, so this release or root may be its own.
     OwnUnknown,
     /// This machine runs the release or root.
-    Own,
+    RunningRelease,
     /// This machine boots the release or root next.
     Staged,
     /// Machines boot the release or root, or still download it.
@@ -127,17 +129,19 @@ pub fn plan(facts: &StoreFacts) -> Plan {
 fn judge_release(facts: &StoreFacts, release: &ReleaseFacts) -> StoreDecision {
     match facts.own {
         None if facts.role != Role::Command => return StoreDecision::Keep(KeepReason::OwnUnknown),
-        Some(own) if own.release == release.id => return StoreDecision::Keep(KeepReason::Own),
+        Some(own) if own.release == release.id => return StoreDecision::Keep(KeepReason::RunningRelease),
         _ if release.is_used => return StoreDecision::Keep(KeepReason::InUse),
         _ => {}
     }
     match (facts.role, release.standing) {
         (Role::Memory, _) => StoreDecision::Delete(DeleteReason::Unused),
-        (_, Standing::Removed) => StoreDecision::Delete(DeleteReason::Removed),
-        (Role::Operator, Standing::Unsigned) => StoreDecision::Keep(KeepReason::NotRemoved),
-        (Role::Disk(_) | Role::Command, Standing::Unsigned) => StoreDecision::Delete(DeleteReason::Unsigned),
-        (Role::Operator | Role::Command, Standing::Signed) => StoreDecision::Keep(KeepReason::Signed),
-        (Role::Disk(_), Standing::Signed) => match generations_behind(facts, release) {
+        (_, SignatureState::Removed) => StoreDecision::Delete(DeleteReason::Removed),
+        (Role::Operator, SignatureState::Unsigned) => StoreDecision::Keep(KeepReason::NotRemoved),
+        (Role::Disk(_) | Role::Command, SignatureState::Unsigned) => {
+            StoreDecision::Delete(DeleteReason::Unsigned)
+        }
+        (Role::Operator | Role::Command, SignatureState::Signed) => StoreDecision::Keep(KeepReason::Signed),
+        (Role::Disk(_), SignatureState::Signed) => match generations_behind(facts, release) {
             // The release may have been built on this machine.
             0 => StoreDecision::Keep(KeepReason::Signed),
             generations => StoreDecision::Spare(SpareReason::Behind(generations)),
@@ -156,7 +160,7 @@ fn generations_behind(facts: &StoreFacts, release: &ReleaseFacts) -> u64 {
 }
 
 /// Lets a disk that is short of room collect its garbage, and after that delete the oldest spare release.
-fn make_room(plan: &mut Plan, room: Room) {
+fn make_room(plan: &mut Plan, room: DiskSpace) {
     let mut spare = Vec::new();
     for (id, verdict) in &plan.releases {
         if let StoreDecision::Spare(SpareReason::Behind(generations)) = verdict {
@@ -177,7 +181,7 @@ fn make_room(plan: &mut Plan, room: Room) {
 fn judge_root(facts: &StoreFacts, root: &RootFacts) -> StoreDecision {
     match facts.own {
         None => return StoreDecision::Keep(KeepReason::OwnUnknown),
-        Some(own) if own.root == root.blob => return StoreDecision::Keep(KeepReason::Own),
+        Some(own) if own.root == root.blob => return StoreDecision::Keep(KeepReason::RunningRelease),
         _ if facts.staged == Some(root.blob) => return StoreDecision::Keep(KeepReason::Staged),
         _ => {}
     }

@@ -99,7 +99,7 @@ pub fn list(fabric: &Fabric) -> anyhow::Result<Vec<Version>> {
 pub(crate) fn list_with(fabric: &Fabric, choices: Option<&Choices<'_>>) -> anyhow::Result<Vec<Version>> {
     let mut booted = choices.map_or_default(booted);
     let mut versions = Vec::new();
-    for (known, id, version) in builds::below(&fabric.heads, "version/") {
+    for (known, id, version) in builds::with_prefix(&fabric.heads, "version/") {
         if Twin::of(known).is_some() {
             continue;
         }
@@ -131,7 +131,7 @@ fn generations(fabric: &Fabric, versions: &[Version]) -> BTreeMap<ObjectId, u64>
         .iter()
         .filter_map(|version| Some((version.id, version.release.as_ref()?.generation)))
         .collect();
-    let mut heads: Vec<_> = builds::below(&fabric.heads, "version/").collect();
+    let mut heads: Vec<_> = builds::with_prefix(&fabric.heads, "version/").collect();
     heads.sort_by_key(|(known, ..)| known.signed_at);
     let mut newest = BTreeMap::<&str, u64>::new();
     for (known, id, _) in heads {

@@ -39,7 +39,7 @@ pub enum ClusterView {
 #[derive(Debug, Clone)]
 pub struct Observed {
     /// How complete the observations are.
-    pub sight: ClusterView,
+    pub cluster_view: ClusterView,
     /// The node itself, if one runs on this computer.
     pub node: Option<LocalNode>,
     /// The machines that the node knows.
@@ -53,7 +53,7 @@ pub struct View<'a> {
     /// The signed heads, and the objects that they name. Plans only read it.
     pub fabric: &'a Fabric,
     /// How much is known about the machines.
-    pub sight: ClusterView,
+    pub cluster_view: ClusterView,
     /// The node on this computer, with its peers.
     pub node: Option<LocalNode>,
     /// The machines that nodes have seen, and those that only the configuration lists.
@@ -68,7 +68,7 @@ pub struct View<'a> {
 
 impl fmt::Debug for View<'_> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("View").field("sight", &self.sight).finish_non_exhaustive()
+        f.debug_struct("View").field("cluster_view", &self.cluster_view).finish_non_exhaustive()
     }
 }
 
@@ -96,8 +96,8 @@ impl<'a> View<'a> {
         lookups: Box<dyn Lookups + 'a>,
         moment: Moment,
     ) -> Self {
-        let Observed { sight, node, mut machines, rollouts } = observed;
-        let unseen = match sight {
+        let Observed { cluster_view, node, mut machines, rollouts } = observed;
+        let unseen = match cluster_view {
             ClusterView::Current | ClusterView::NoMachines => Stage::Unseen,
             ClusterView::CutOff | ClusterView::NoNode => Stage::Unknown,
         };
@@ -107,7 +107,7 @@ impl<'a> View<'a> {
                 machines::assume_forgotten(&mut machines, &choices.configuration);
             }
         }
-        Self { fabric, sight, node, machines, rollouts, moment, lookups, choices }
+        Self { fabric, cluster_view, node, machines, rollouts, moment, lookups, choices }
     }
 
     /// Returns what decides which versions machines boot.

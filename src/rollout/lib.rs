@@ -42,9 +42,9 @@ mod waves;
 mod wire;
 
 pub use baseline::{Baseline, Part};
-pub use plan::{Action, Kind, Proof, RestartBy, Rollout, Summary};
+pub use plan::{Action, HealthCriterion, Kind, RestartBy, Rollout, Summary};
 pub use program::ProgramStage;
-pub use progress::{Knowledge, Progress};
+pub use progress::{FabricState, Progress};
 pub use rules::{Limit, OwnResume, OwnRules, Rules};
 pub use scope::{ALL, HEAD, Scope};
 pub use step::{Mac, Report, Reports, State, Step};

@@ -490,10 +490,10 @@ mod tests {
     use crate::plan::example;
     use crate::progress::reports;
     use crate::status::Details;
-    use crate::{Knowledge, Progress, Reports};
+    use crate::{FabricState, Progress, Reports};
 
     fn status(rollout: &Rollout, reports: &Reports) -> RolloutStatus {
-        let known = Knowledge { rollouts: &[], reports, online: &BTreeSet::new() };
+        let known = FabricState { rollouts: &[], reports, online: &BTreeSet::new() };
         RolloutStatus::new(Scope::all(), &Progress::new(rollout, false, known), |_| Details::default())
     }
 

@@ -134,7 +134,7 @@ pub enum Action {
 
 /// What a machine must show after its turn to count as healthy.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Proof {
+pub enum HealthCriterion {
     /// The machine's system has booted completely, and the mounts, scratch entries and units work that worked before.
     Booted,
     /// The machine has applied the configuration, and has no problem and no failed unit that it did not have before.
@@ -178,10 +178,12 @@ impl Rollout {
 
     /// Returns what a machine must show after its turn, beside the health command.
     #[must_use]
-    pub fn proof(&self) -> Proof {
+    pub fn proof(&self) -> HealthCriterion {
         match self.kind {
-            Kind::Upgrade | Kind::Back | Kind::Reboot { .. } | Kind::Withdrawn { .. } => Proof::Booted,
-            Kind::Config { .. } => Proof::Applied,
+            Kind::Upgrade | Kind::Back | Kind::Reboot { .. } | Kind::Withdrawn { .. } => {
+                HealthCriterion::Booted
+            }
+            Kind::Config { .. } => HealthCriterion::Applied,
         }
     }
 

@@ -7,7 +7,7 @@ use crate::{Mac, Reports, Rollout, State, Step};
 
 /// What a node knows about the fabric. Any of it may be out of date.
 #[derive(Debug, Clone, Copy)]
-pub struct Knowledge<'a> {
+pub struct FabricState<'a> {
     /// The latest rollout of each group, sorted by the names of the groups.
     pub rollouts: &'a [&'a Rollout],
     /// The machines' steps.
@@ -16,7 +16,7 @@ pub struct Knowledge<'a> {
     pub online: &'a BTreeSet<Mac>,
 }
 
-impl Knowledge<'_> {
+impl FabricState<'_> {
     /// Orders the turns of rollouts. Two operators may give theirs the same number.
     pub(crate) fn precedence(&self, rollout: &Rollout) -> (u32, Option<usize>) {
         (rollout.number, self.rollouts.iter().position(|other| other.id == rollout.id))
@@ -57,7 +57,7 @@ pub(crate) struct MachineProgress {
 impl<'a> Progress<'a> {
     /// Collects what is known about the machines of `rollout`. `is_held` says whether it waits for a person.
     #[must_use]
-    pub fn new(rollout: &'a Rollout, is_held: bool, known: Knowledge<'_>) -> Self {
+    pub fn new(rollout: &'a Rollout, is_held: bool, known: FabricState<'_>) -> Self {
         let is_newer = |id| {
             let mut others = known.rollouts.iter().filter(|other| other.id == id && id != rollout.id);
             others.any(|other| known.compare(other, rollout).is_gt())
@@ -135,7 +135,7 @@ impl Rollout {
     /// Whether the canaries have shown that the new version works, and no machine in service contradicts them.
     #[must_use]
     pub fn is_proven(&self, reports: &Reports) -> bool {
-        let known = Knowledge { rollouts: &[], reports, online: &BTreeSet::new() };
+        let known = FabricState { rollouts: &[], reports, online: &BTreeSet::new() };
         Progress::new(self, false, known).is_proven()
     }
 }
@@ -187,7 +187,7 @@ mod tests {
         for (action, has_left) in [(Action::Go, false), (Action::Finished, true)] {
             let back = Rollout { action, ..back.clone() };
             let known =
-                Knowledge { rollouts: &[&reboot, &back], reports: &reports, online: &BTreeSet::new() };
+                FabricState { rollouts: &[&reboot, &back], reports: &reports, online: &BTreeSet::new() };
             assert_eq!(Progress::new(&back, false, known).machines[0].has_left, has_left);
             assert_eq!(reboot.outranks(&back), has_left);
         }

@@ -341,14 +341,14 @@ fn describe(mac: &Mac, standing: &MachineProgress, details: Details) -> RolloutM
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::Knowledge;
+    use crate::FabricState;
     use crate::State::*;
     use crate::plan::example;
     use crate::progress::reports;
 
     fn verdict(rollout: &Rollout, states: &[State]) -> RolloutVerdict {
         let online = rollout.machines.iter().copied().collect();
-        let known = Knowledge { rollouts: &[], reports: &reports(rollout, states), online: &online };
+        let known = FabricState { rollouts: &[], reports: &reports(rollout, states), online: &online };
         RolloutStatus::new("all".into(), &Progress::new(rollout, false, known), |_| Details::default())
             .verdict()
     }
@@ -383,8 +383,11 @@ mod tests {
         ] {
             let online =
                 rollout.machines.iter().copied().take(if silent_seconds.is_some() { 1 } else { 2 }).collect();
-            let known =
-                Knowledge { rollouts: &[], reports: &reports(&rollout, &[Healthy, state]), online: &online };
+            let known = FabricState {
+                rollouts: &[],
+                reports: &reports(&rollout, &[Healthy, state]),
+                online: &online,
+            };
             let details = |_: &Mac| Details {
                 silent_seconds,
                 is_off: mark == "off",
@@ -403,7 +406,7 @@ mod tests {
         let verdict = |first: State, seconds: u64| {
             let reports = reports(&rollout, &[first, Staged, Staged, Staged, Staged, Staged]);
             let known =
-                Knowledge { rollouts: &[], reports: &reports, online: &reports.keys().copied().collect() };
+                FabricState { rollouts: &[], reports: &reports, online: &reports.keys().copied().collect() };
             let details = |mac: &Mac| Details {
                 seconds: if mac[5] == 0 { seconds } else { 3600 },
                 ..Details::default()
@@ -446,7 +449,7 @@ mod tests {
         let rollout = example(4);
         let reports = reports(&rollout, &[Waiting, Waiting, Staged]);
         let known =
-            Knowledge { rollouts: &[], reports: &reports, online: &reports.keys().copied().collect() };
+            FabricState { rollouts: &[], reports: &reports, online: &reports.keys().copied().collect() };
         let details =
             |mac: &Mac| Details { downloaded: if mac[5] == 1 { 100 } else { 40 }, ..Details::default() };
         let status = RolloutStatus::new("all".into(), &Progress::new(&rollout, false, known), details);

@@ -14,7 +14,7 @@ use std::fmt;
 
 use crate::progress::MachineProgress;
 use crate::step::LAST_ROUND;
-use crate::{Action, Knowledge, Limit, Mac, Progress, Rollout, State};
+use crate::{Action, FabricState, Limit, Mac, Progress, Rollout, State};
 
 /// Why a machine waits.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -114,7 +114,7 @@ impl Pace {
     }
 }
 
-impl Knowledge<'_> {
+impl FabricState<'_> {
     /// Whether the machine `other` stays up until `me` has gone down, so that `me` can leave a copy of a root to it.
     ///
     /// Two machines that may go never say that of each other: positions only move back, so old news make `other` seem earlier.
@@ -234,14 +234,14 @@ mod tests {
     use crate::State::*;
     use crate::plan::example;
     use crate::progress::reports;
-    use crate::{Knowledge, Reports};
+    use crate::{FabricState, Reports};
 
     /// Returns why machine `me` waits, if the machines `offline` do not answer.
     fn reason(rollout: &Rollout, reports: &Reports, offline: &[usize], me: usize) -> Option<WaitReason> {
         let mut online: BTreeSet<_> = rollout.machines.iter().copied().collect();
         online.retain(|mac| offline.iter().all(|number| rollout.machines[*number] != *mac));
         let newer = Rollout { id: 8, number: 2, ..example(0) };
-        let known = Knowledge { rollouts: &[rollout, &newer], reports, online: &online };
+        let known = FabricState { rollouts: &[rollout, &newer], reports, online: &online };
         Progress::new(rollout, false, known).wait_reason(me, 0)
     }
 
@@ -270,7 +270,7 @@ mod tests {
         let second = Rollout { id: 3, ..example(1) };
         let has_left = |rollout, follows| {
             let reports = &reports(follows, &[Staged]);
-            let known = Knowledge { rollouts: &[&first, &second], reports, online: &BTreeSet::new() };
+            let known = FabricState { rollouts: &[&first, &second], reports, online: &BTreeSet::new() };
             Progress::new(rollout, false, known).machines[0].has_left
         };
         assert!(has_left(&first, &second) && !has_left(&second, &first));

@@ -27,7 +27,7 @@ use serde::{Deserialize, Serialize};
 use self::config::ConfigMemory;
 use crate::step::LAST_ROUND;
 use crate::turn::WaitReason;
-use crate::{Action, Baseline, Kind, Progress, Proof, RestartBy, Rollout, State, Step, Summary};
+use crate::{Action, Baseline, HealthCriterion, Kind, Progress, RestartBy, Rollout, State, Step, Summary};
 pub use driver::{Applied, Failure, LastCopy, Next, Observation, Outcome, Reboot, Task, TrialState};
 
 /// First pause after a task has failed, or the machine was busy. It doubles up to [`LONGEST_PAUSE`].
@@ -65,7 +65,7 @@ pub enum Trouble {
 
 /// What must survive a restart of the node.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Memory {
+pub struct PersistedState {
     /// The step that the machine publishes.
     pub step: Step,
     /// The failure that the machine publishes; empty if there is none.
@@ -95,7 +95,7 @@ pub struct Memory {
     config: ConfigMemory,
 }
 
-impl Memory {
+impl PersistedState {
     /// Returns the memory of a machine that has just booted, from what other nodes know.
     #[must_use]
     pub fn after_boot(step: Step, why: String, baseline: Option<Baseline>) -> Self {
@@ -148,22 +148,22 @@ impl Memory {
     /// Returns why the machine is not healthy yet, if a part that worked before its turn does not work.
     fn missing_part(&self, rollout: &Rollout, seen: &Observation<'_>) -> Option<String> {
         match rollout.proof() {
-            Proof::Booted => {
+            HealthCriterion::Booted => {
                 let baseline = self.baseline.as_ref()?;
                 match seen.broken {
                     Some(broken) => baseline.missing(broken),
                     None => Some(NOT_APPLIED.to_owned()),
                 }
             }
-            Proof::Applied => self.missing_step(seen),
+            HealthCriterion::Applied => self.missing_step(seen),
         }
     }
 
     /// Returns why the machine fails its soak time. A starting part has not failed: a configuration change may restart it.
     fn failed_part(&self, rollout: &Rollout, seen: &Observation<'_>) -> Option<String> {
         match rollout.proof() {
-            Proof::Booted => self.baseline.as_ref()?.failed(seen.broken.unwrap_or_default()),
-            Proof::Applied => self.new_problem(seen),
+            HealthCriterion::Booted => self.baseline.as_ref()?.failed(seen.broken.unwrap_or_default()),
+            HealthCriterion::Applied => self.new_problem(seen),
         }
     }
 }
@@ -181,7 +181,7 @@ struct Exit {
 /// The upgrade of one machine. Times are durations since any fixed moment.
 #[derive(Debug)]
 pub struct Upgrade {
-    memory: Memory,
+    memory: PersistedState,
     now: Duration,
     /// When the step began, or the node started.
     since: Duration,
@@ -215,7 +215,7 @@ type Flow<T = ()> = ControlFlow<Next, T>;
 impl Upgrade {
     /// Continues from `memory`.
     #[must_use]
-    pub fn new(mut memory: Memory, now: Duration) -> Self {
+    pub fn new(mut memory: PersistedState, now: Duration) -> Self {
         memory.restarts += u32::from(memory.step.state == State::Draining || memory.is_handover);
         Self {
             memory,
@@ -238,7 +238,7 @@ impl Upgrade {
 
     /// Returns what the driver saves and publishes.
     #[must_use]
-    pub fn memory(&self) -> &Memory {
+    pub fn memory(&self) -> &PersistedState {
         &self.memory
     }
 
@@ -405,8 +405,8 @@ impl Upgrade {
             return Break(Next::Idle);
         }
         self.memory.baseline = match progress.rollout.proof() {
-            Proof::Booted => seen.broken.and_then(Baseline::of),
-            Proof::Applied => {
+            HealthCriterion::Booted => seen.broken.and_then(Baseline::of),
+            HealthCriterion::Applied => {
                 Some(Baseline::of_problems(seen.applied.map_or(&[], |applied| &applied.problems)))
             }
         };

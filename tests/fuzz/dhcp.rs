@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use pxe::dhcp::config::ProxyStyle;
 use pxe::dhcp::core::{Arrival, Core, Output};
-use pxe::dhcp::host::{Client, Holding, Identity};
+use pxe::dhcp::host::{Client, ClientLease, Identity};
 use pxe::dhcp::packet::{BOOT_REPLY, MessageType, Packet};
 use pxe::dhcp::time::Time;
 use pxe::dhcp::{ClientKey, Config, LeaseRecord, MemberId, Mode, Network, Subnet};
@@ -52,7 +52,7 @@ pub(crate) fn run(bytes: &[u8]) -> Option<()> {
 fn receive_as_client(message: &[u8]) -> Option<()> {
     let reply = Packet::parse(message).ok()?;
     let identity = Identity { mac: reply.chaddr().try_into().ok()?, machine: None };
-    let mut client = Client::running(identity, reply.xid, reply.yiaddr, Holding::default());
+    let mut client = Client::running(identity, reply.xid, reply.yiaddr, ClientLease::default());
     let lease = client.receive(Duration::ZERO, message)?;
     assert!(lease.renew_at <= lease.rebind_at && lease.rebind_at < lease.ends_at);
     client.accept(lease);

@@ -76,7 +76,7 @@ use fetch::{FetchState, InFlightRequest};
 use grid::Grid;
 use peer::{NeighbourId, Peer};
 use rate::Rate;
-pub use report::{BlobReport, Holding};
+pub use report::{BlobReport, PeerHolding};
 pub use requests::Failure;
 pub use review::{Review, ShareReport};
 use rng::Rng;

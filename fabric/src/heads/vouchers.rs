@@ -20,7 +20,7 @@ use crate::trust::{AdmissionId, AdmissionKey, Head, TrustError, Voucher};
 
 /// Name of a voucher in errors.
 const VOUCHER: &str = "voucher";
-/// The first bytes of a [`PresentedVoucher`] voucher. A signed head has other ones.
+/// The first bytes of a [`PresentedVoucher`]. A signed head has other ones.
 const MAGIC: &[u8] = b"BFVOUCH1";
 /// Most vouchers in the table: those of all members, and of their previous boots.
 const MAX_VOUCHERS: usize = 4 * MAX_MEMBERS;

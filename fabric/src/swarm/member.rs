@@ -58,7 +58,7 @@ pub struct MemberInfo {
     pub spare_mib: u32,
     /// What the node keeps; `None` if its program does not say that. In the signed form this field follows the presence.
     #[serde(skip)]
-    pub keeping: Option<Keeping>,
+    pub keeping: Option<RetentionInfo>,
     /// The node's IPv6 address. In the signed form this field follows `keeping`.
     #[serde(skip)]
     pub ipv6: Option<MemberIpv6>,
@@ -78,7 +78,7 @@ pub struct MemberIpv6 {
 
 /// What a node says about the content that it keeps.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
-pub struct Keeping {
+pub struct RetentionInfo {
     /// How much the node has of the root of its release.
     pub own_root: OwnRoot,
     /// Whether the node is an operator's computer, which may leave at any moment.
@@ -99,7 +99,7 @@ pub enum OwnRoot {
     Whole,
 }
 
-impl Keeping {
+impl RetentionInfo {
     const IS_PRESENT: u8 = 1;
     const HAS_SHARE: u8 = 2;
     const HAS_WHOLE: u8 = 4;
@@ -321,7 +321,7 @@ fn encode_body(
     info: &MemberInfo,
     presence: Presence,
 ) -> Result<Vec<u8>, codec::CodecError> {
-    let keeping = Keeping::encode(info.keeping);
+    let keeping = RetentionInfo::encode(info.keeping);
     codec::encode("member", &(revision, info, presence as u8, TABLE_RULES, keeping, info.ipv6, info.voucher))
 }
 
@@ -367,7 +367,7 @@ impl SignedMember {
         info.ipv6 = ipv6;
         info.voucher = voucher;
         let presence = if presence == Presence::Left as u8 { Presence::Left } else { Presence::Refutes };
-        info.keeping = Keeping::decode(keeping);
+        info.keeping = RetentionInfo::decode(keeping);
         info.check()?;
         // These texts end up on terminals and in logs.
         for text in [&mut info.name, &mut info.rack, &mut info.version] {
@@ -460,7 +460,7 @@ mod tests {
         let tag = FabricTag::of(b"a");
         for own_root in [OwnRoot::Missing, OwnRoot::Share, OwnRoot::Whole] {
             for (is_operator, has_added_address) in [(false, false), (true, false), (true, true)] {
-                let keeping = Some(Keeping { own_root, is_operator, has_added_address });
+                let keeping = Some(RetentionInfo { own_root, is_operator, has_added_address });
                 let info = MemberInfo { keeping, ..member(&key) };
                 let own = Description::sign(&key, tag, info.clone(), Revision(1), Presence::Refutes).unwrap();
                 assert_eq!(own.signed.verify(tag).unwrap().info, info);

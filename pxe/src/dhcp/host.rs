@@ -56,7 +56,7 @@ const DECLINE_PAUSE: Duration = Duration::from_secs(10);
 
 /// A machine's lease, and whether a server has refused its address. Saved, so that the next process continues with it.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Holding {
+pub struct ClientLease {
     /// The last lease, even if it has ended.
     pub lease: Option<Lease>,
     /// The server that has refused the address since then.
@@ -71,7 +71,7 @@ pub struct Holding {
     pub is_claimed: bool,
 }
 
-impl Holding {
+impl ClientLease {
     /// Returns the last lease, if a server outside of all fabrics has granted it.
     #[must_use]
     pub fn site_lease(&self) -> Option<&Lease> {
@@ -149,7 +149,7 @@ pub struct Client {
     /// Whether the machine can give up its address. The first stage of a boot cannot.
     may_change_address: bool,
     policy: Policy,
-    holding: Holding,
+    client_lease: ClientLease,
     /// Whether the lease must be confirmed before it is due, because the link may be another one.
     needs_confirmation: bool,
     /// Whether DISCOVERs start without waiting for [`CONFIRMATIONS`] REQUESTs, because the server may not know the machine.
@@ -179,7 +179,7 @@ impl Client {
             address: None,
             may_change_address: false,
             policy: Policy::default(),
-            holding: Holding::default(),
+            client_lease: ClientLease::default(),
             needs_confirmation: false,
             discovers_at_once: false,
             offer: None,
@@ -193,10 +193,15 @@ impl Client {
         }
     }
 
-    /// Makes the client of a machine that uses `address`. Without a lease in `holding`, it asks for one at once.
+    /// Makes the client of a machine that uses `address`. Without a lease in `client_lease`, it asks for one at once.
     #[must_use]
-    pub fn running(identity: Identity, transaction: u32, address: Ipv4Addr, holding: Holding) -> Self {
-        Self { address: Some(address), holding, ..Self::new(identity, transaction, Some(address)) }
+    pub fn running(
+        identity: Identity,
+        transaction: u32,
+        address: Ipv4Addr,
+        client_lease: ClientLease,
+    ) -> Self {
+        Self { address: Some(address), client_lease, ..Self::new(identity, transaction, Some(address)) }
     }
 
     /// Allows the client to give up its address, and to take another.
@@ -204,7 +209,7 @@ impl Client {
         if !self.may_change_address {
             self.may_change_address = true;
             self.act_on_refusal();
-            if self.holding.is_claimed {
+            if self.client_lease.is_claimed {
                 self.ask_now();
             }
         }
@@ -216,16 +221,16 @@ impl Client {
         self.policy = policy;
         match self.policy.authority {
             _ if !is_new => {}
-            Authority::Site if self.holding.node_lease().is_some() => self.site_server_appeared(),
+            Authority::Site if self.client_lease.node_lease().is_some() => self.site_server_appeared(),
             Authority::Site => self.act_on_refusal(),
-            Authority::Fabric if self.holding.site_lease().is_some() => self.ask_now(),
+            Authority::Fabric if self.client_lease.site_lease().is_some() => self.ask_now(),
             Authority::Fabric | Authority::Auto => {}
         }
     }
 
     /// Asks at once, if the machine waits for a lease of the site's server.
     pub fn site_server_appeared(&mut self) {
-        let waits = self.holding.site_lease().is_none() || self.sent > 1;
+        let waits = self.client_lease.site_lease().is_none() || self.sent > 1;
         if self.policy.authority == Authority::Site && waits && self.offer.is_none() {
             self.discovers_at_once = true;
             self.ask_now();
@@ -234,7 +239,10 @@ impl Client {
 
     /// Asks again at once, if a server has refused the address and the client would accept its NAK now.
     fn act_on_refusal(&mut self) {
-        if self.holding.refused_by.is_some() && !self.holding.is_withdrawn && self.accepts_nak_from(false) {
+        if self.client_lease.refused_by.is_some()
+            && !self.client_lease.is_withdrawn
+            && self.accepts_nak_from(false)
+        {
             self.claim_at = Duration::ZERO;
             self.ask_now();
         }
@@ -260,8 +268,8 @@ impl Client {
 
     /// Returns the lease, if it is in force and its server has the authority.
     fn valid_lease(&self, now: Duration) -> Option<&Lease> {
-        let is_in_force = |lease: &&Lease| now < lease.ends_at && self.holding.refused_by.is_none();
-        let lease = self.holding.lease.as_ref().filter(is_in_force)?;
+        let is_in_force = |lease: &&Lease| now < lease.ends_at && self.client_lease.refused_by.is_none();
+        let lease = self.client_lease.lease.as_ref().filter(is_in_force)?;
         self.takes_lease(now, lease.terms.is_from_node).then_some(lease)
     }
 
@@ -269,7 +277,7 @@ impl Client {
     fn takes_lease(&self, now: Duration, is_from_node: bool) -> bool {
         match self.policy.authority {
             Authority::Auto => {
-                is_from_node || self.holding.node_lease().is_none_or(|lease| lease.ends_at <= now)
+                is_from_node || self.client_lease.node_lease().is_none_or(|lease| lease.ends_at <= now)
             }
             Authority::Fabric => is_from_node,
             Authority::Site => !is_from_node,
@@ -278,8 +286,8 @@ impl Client {
 
     /// Returns the state of the lease.
     #[must_use]
-    pub fn holding(&self) -> &Holding {
-        &self.holding
+    pub fn client_lease(&self) -> &ClientLease {
+        &self.client_lease
     }
 
     /// Whether the client expects a reply.
@@ -300,9 +308,9 @@ impl Client {
             return None;
         }
         if let Some(nak) = self.pending_nak.take() {
-            let was_withdrawn = self.holding.is_withdrawn;
+            let was_withdrawn = self.client_lease.is_withdrawn;
             self.apply_nak(nak);
-            if self.holding.is_withdrawn && !was_withdrawn {
+            if self.client_lease.is_withdrawn && !was_withdrawn {
                 self.send_at = now + WITHDRAWAL_WAIT;
                 return None;
             }
@@ -349,7 +357,7 @@ impl Client {
     /// Returns the state that decides the next packet.
     fn state(&self, now: Duration) -> State<'_> {
         // dnsmasq would refuse the renewal if it has reserved another address. It is better to move now than amid work.
-        let must_confirm = self.needs_confirmation || self.holding.is_claimed && self.may_change_address;
+        let must_confirm = self.needs_confirmation || self.client_lease.is_claimed && self.may_change_address;
         if !must_confirm && let Some((lease, address)) = self.valid_lease(now).zip(self.address) {
             return if now < lease.renew_at {
                 State::Bound(lease)
@@ -361,7 +369,7 @@ impl Client {
         }
         match (self.offer, self.address) {
             (Some(offer), _) => State::Requesting(offer),
-            (None, Some(address)) if !self.holding.is_withdrawn && !self.is_discover_due() => {
+            (None, Some(address)) if !self.client_lease.is_withdrawn && !self.is_discover_due() => {
                 State::Rebooting(address)
             }
             (None, _) => State::Selecting,
@@ -372,7 +380,7 @@ impl Client {
     fn is_discover_due(&self) -> bool {
         // A server that has lost the lease answers only a DISCOVER. One that gives out no more leases answers only a REQUEST.
         let may_be_unknown =
-            self.discovers_at_once || self.sent >= CONFIRMATIONS || self.holding.refused_by.is_some();
+            self.discovers_at_once || self.sent >= CONFIRMATIONS || self.client_lease.refused_by.is_some();
         may_be_unknown && self.sent.is_multiple_of(2)
     }
 
@@ -385,23 +393,23 @@ impl Client {
     }
 
     fn apply_nak(&mut self, Nak { server, is_from_node, is_final }: Nak) {
-        if self.holding.refused_by.replace(server).is_none() {
+        if self.client_lease.refused_by.replace(server).is_none() {
             self.sent = 0;
         }
-        self.holding.is_withdrawn |= is_final && self.accepts_nak_from(is_from_node);
+        self.client_lease.is_withdrawn |= is_final && self.accepts_nak_from(is_from_node);
     }
 
     /// Whether `address`, of a server or of its offer, can belong to the machine's site.
     fn is_of_site(&self, address: Ipv4Addr) -> bool {
         let networks = &self.policy.networks;
         let is_listed = networks.is_empty() || networks.iter().any(|network| network.contains(address));
-        is_listed || self.holding.site_lease().is_some()
+        is_listed || self.client_lease.site_lease().is_some()
     }
 
     /// Whether the client gives up its address at the NAK of a node (`is_from_node`), or of another server.
     fn accepts_nak_from(&self, is_from_node: bool) -> bool {
         let site_decides = match self.policy.authority {
-            Authority::Auto => self.holding.site_lease().is_some(),
+            Authority::Auto => self.client_lease.site_lease().is_some(),
             Authority::Fabric => false,
             Authority::Site => true,
         };
@@ -433,8 +441,8 @@ impl Client {
                 let is_about_present =
                     self.offer.take().is_none_or(|offer| self.address == Some(offer.address));
                 if self.address.is_some() && is_about_present {
-                    let is_repeated = self.holding.refused_by == Some(server) && self.is_of_site(server);
-                    let is_final = is_chosen || is_repeated || self.holding.site_lease().is_some();
+                    let is_repeated = self.client_lease.refused_by == Some(server) && self.is_of_site(server);
+                    let is_final = is_chosen || is_repeated || self.client_lease.site_lease().is_some();
                     self.on_nak(now, Nak { server, is_from_node, is_final });
                 }
             }
@@ -447,7 +455,7 @@ impl Client {
     fn on_nak(&mut self, now: Duration, nak: Nak) {
         // A home router refuses all addresses of other networks. It counts only if the cable may lead to it now.
         let is_other_server = self
-            .holding
+            .client_lease
             .site_lease()
             .is_some_and(|lease| now < lease.ends_at && lease.terms.server != nak.server);
         if is_other_server && !(self.needs_confirmation && self.sent >= CONFIRMATIONS) {
@@ -456,7 +464,7 @@ impl Client {
         if self.pending_nak.is_none() || !nak.is_from_node {
             self.pending_nak = Some(nak);
         }
-        if self.holding.refused_by.is_none() || nak.is_final && self.accepts_nak_from(nak.is_from_node) {
+        if self.client_lease.refused_by.is_none() || nak.is_final && self.accepts_nak_from(nak.is_from_node) {
             self.send_at = self.send_at.min(now + REFUSAL_WAIT);
         }
     }
@@ -471,12 +479,12 @@ impl Client {
             if offered.is_from_node || self.valid_lease(now).is_some() || !self.is_of_site(address) {
                 return;
             }
-            if !self.holding.is_withdrawn && now >= self.claim_at {
+            if !self.client_lease.is_withdrawn && now >= self.claim_at {
                 // dnsmasq offers no address that answers its ping, even to the host that answers. It does grant it.
                 self.claim_at = now + CLAIM_PAUSE;
                 address = present;
             } else if !self.accepts_nak_from(offered.is_from_node) {
-                self.holding.refused_by = Some(offered.server);
+                self.client_lease.refused_by = Some(offered.server);
                 return;
             }
         }
@@ -491,11 +499,13 @@ impl Client {
 
     /// Takes a lease that [`Self::receive`] has returned.
     pub fn accept(&mut self, mut lease: Lease) {
-        let Holding { lease: earlier, has_fabric_network, .. } = std::mem::take(&mut self.holding);
+        let ClientLease { lease: earlier, has_fabric_network, .. } = std::mem::take(&mut self.client_lease);
         let of_fabric =
             earlier.map(|lease| lease.terms).filter(|terms| terms.is_from_node || has_fabric_network);
-        let mut holding =
-            Holding { is_claimed: self.offer.is_some_and(|offer| offer.is_claim), ..Holding::default() };
+        let mut client_lease = ClientLease {
+            is_claimed: self.offer.is_some_and(|offer| offer.is_claim),
+            ..ClientLease::default()
+        };
         match of_fabric {
             // A mistake in the configuration must not cut running machines off from its correction.
             Some(earlier) if lease.terms.is_from_node => {
@@ -512,15 +522,15 @@ impl Client {
                     time_servers: Vec::new(),
                     ..earlier
                 };
-                holding.has_fabric_network = true;
+                client_lease.has_fabric_network = true;
             }
             _ => {}
         }
         let address = lease.terms.address;
-        holding.lease = Some(lease);
+        client_lease.lease = Some(lease);
         // Late replies belong to the old transaction.
         let transaction = self.transaction.wrapping_add(1);
-        let next = Self::running(self.identity, transaction, address, holding);
+        let next = Self::running(self.identity, transaction, address, client_lease);
         *self = Self {
             may_change_address: self.may_change_address,
             policy: std::mem::take(&mut self.policy),

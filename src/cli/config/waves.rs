@@ -74,8 +74,8 @@ pub(super) fn describe(session: &Session, InWaves { rollout, machines, rules, ..
 
 /// Waits for signed `waves`, unless the operator does not want that, and finishes them. `target` must be active in the end.
 pub(super) fn follow(session: &Session, waves: InWaves, target: &Settings) -> anyhow::Result<Waves> {
-    let InWaves { rollout, machines, sequel, .. } = waves;
-    match &sequel {
+    let InWaves { rollout, machines, after_signing, .. } = waves;
+    match &after_signing {
         AfterSigning::Done => {}
         AfterSigning::Leave => ensure!(session.open()?.pending_waves().is_some(), REPLACED),
         AfterSigning::Follow(allowed) => {
@@ -92,7 +92,7 @@ pub(super) fn follow(session: &Session, waves: InWaves, target: &Settings) -> an
             ensure!(session.open()?.settings()? == *target, REPLACED);
         }
     }
-    Ok(Waves { rollout, machines, done: !matches!(sequel, AfterSigning::Leave) })
+    Ok(Waves { rollout, machines, done: !matches!(after_signing, AfterSigning::Leave) })
 }
 
 #[cfg(test)]

@@ -11,7 +11,7 @@ use fabric::trust::{Release, Statement};
 use image::Program;
 use image::build::Built;
 use image::build_store::BuildStore;
-use image::inside::Inside;
+use image::inside::PreparedRoot;
 use image::overlay::{Changes, changes};
 use image::secure_boot::{self, Keys};
 use image::tree::{Tree, verified_root};
@@ -178,7 +178,7 @@ pub(super) fn run(args: &ShellArgs) -> anyhow::Result<()> {
 
 /// Runs `command`, or a shell, in the `root` of `release`.
 fn work_in(root: &Path, command: &[String], release: &Release) -> anyhow::Result<()> {
-    let status = Inside::prepare(root)?.run(command)?;
+    let status = PreparedRoot::prepare(root)?.run(command)?;
     let arch = release.arch;
     // With these codes, `unshare` says that it could not start the command.
     let has_started = !matches!(status.code(), Some(126 | 127));

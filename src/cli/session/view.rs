@@ -66,16 +66,18 @@ impl Session {
     pub(super) fn view<'a>(
         &'a self,
         fabric: &'a Fabric,
-        demand: NodeRequirement,
+        node_requirement: NodeRequirement,
     ) -> anyhow::Result<View<'a>> {
         let choices = fabric.choices();
         let mut awaited = BTreeSet::new();
-        if demand == NodeRequirement::Turns {
+        if node_requirement == NodeRequirement::Turns {
             awaited.extend(choices.iter().flat_map(|choices| Configuration::names(&choices.configuration)));
         }
         let observed = match self.observe(fabric, &awaited) {
             Ok(observed) => observed,
-            Err(_) if demand == NodeRequirement::Warnings => unobserved(fabric, ClusterView::NoNode),
+            Err(_) if node_requirement == NodeRequirement::Warnings => {
+                unobserved(fabric, ClusterView::NoNode)
+            }
             Err(error) => return Err(error),
         };
         Ok(View::new(fabric, choices, observed, Box::new(LocalLookups::new(self, fabric)), Moment::now()))
@@ -89,8 +91,9 @@ impl Session {
             status => status?,
         };
         let Some((status, nodes)) = status else {
-            let sight = if may_have_machines(fabric) { ClusterView::NoNode } else { ClusterView::NoMachines };
-            return Ok(Observed { rollouts: target.rollouts(fabric)?, ..unobserved(fabric, sight) });
+            let cluster_view =
+                if may_have_machines(fabric) { ClusterView::NoNode } else { ClusterView::NoMachines };
+            return Ok(Observed { rollouts: target.rollouts(fabric)?, ..unobserved(fabric, cluster_view) });
         };
         ensure!(
             nodes.own.version.edition > PREVIOUS_EDITION,
@@ -98,7 +101,7 @@ impl Session {
         );
         let is_cut_off = self.contact.borrow().get() == Some(&Some(Contact::CutOff));
         Ok(Observed {
-            sight: if is_cut_off { ClusterView::CutOff } else { ClusterView::Current },
+            cluster_view: if is_cut_off { ClusterView::CutOff } else { ClusterView::Current },
             machines: self.machines(awaited)?,
             node: Some(local_node(status, nodes)),
             rollouts: target.rollouts(fabric)?,
@@ -131,8 +134,8 @@ impl Session {
     }
 }
 
-fn unobserved(fabric: &Fabric, sight: ClusterView) -> Observed {
-    Observed { sight, node: None, machines: Vec::new(), rollouts: fabric.rollout_statuses(&[]) }
+fn unobserved(fabric: &Fabric, cluster_view: ClusterView) -> Observed {
+    Observed { cluster_view, node: None, machines: Vec::new(), rollouts: fabric.rollout_statuses(&[]) }
 }
 
 fn local_node(status: Status, Nodes { own, peers, has_restarted }: Nodes) -> LocalNode {

@@ -131,14 +131,14 @@ mod tests {
     use std::assert_matches;
 
     use super::*;
-    use crate::network::Base;
+    use crate::network::BootNetwork;
     use crate::network::links::steps;
-    use crate::network::observed::Seen;
+    use crate::network::observed::ObservedInterface;
     use crate::network::resolve::resolve;
 
     /// Resolves `text` on a machine that boots over eth0, and on which `pci:0000:0N:00.0` is one of these `nics`.
     fn plan(text: &str, nics: &[&str]) -> (Links, Vec<Mistake>) {
-        let base = Base {
+        let base = BootNetwork {
             mtu: None,
             families: model::families::Families::Ipv4,
             vlan: None,
@@ -154,7 +154,9 @@ mod tests {
         };
         let wanted = toml::from_str(text).unwrap();
         let (mut links, mut mistakes) = resolve(&wanted, &base, find);
-        let interfaces = nics.iter().map(|name| Seen { name: (*name).to_owned(), ..Seen::default() });
+        let interfaces = nics
+            .iter()
+            .map(|name| ObservedInterface { name: (*name).to_owned(), ..ObservedInterface::default() });
         let observed = Observed { interfaces: interfaces.collect(), ..Observed::default() };
         mistakes.extend(name_by_entries(&mut links, &wanted, &observed));
         (links, mistakes)

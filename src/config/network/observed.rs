@@ -10,14 +10,14 @@ use super::links::{Kind, Links, Route, Rule};
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Observed {
     /// The interfaces.
-    pub interfaces: Vec<Seen>,
+    pub interfaces: Vec<ObservedInterface>,
     /// The routing rules for single source addresses.
     pub rules: BTreeSet<Rule>,
 }
 
 /// An interface as the kernel has it.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
-pub struct Seen {
+pub struct ObservedInterface {
     /// The interface's index. A NIC gets a new one when its driver is loaded again.
     pub index: u32,
     /// The interface's name.
@@ -42,7 +42,7 @@ pub struct Seen {
     pub routes: Vec<Route>,
 }
 
-impl Seen {
+impl ObservedInterface {
     /// Whether the interface has this route.
     pub fn has_route(&self, route: &Route) -> bool {
         self.routes.iter().any(|existing| existing.place() == route.place() && existing.via == route.via)
@@ -51,7 +51,7 @@ impl Seen {
 
 impl Observed {
     /// Returns the interface with this name.
-    pub fn named(&self, name: &str) -> Option<&Seen> {
+    pub fn named(&self, name: &str) -> Option<&ObservedInterface> {
         self.interfaces.iter().find(|seen| seen.name == name)
     }
 
@@ -61,19 +61,22 @@ impl Observed {
     }
 
     /// Returns the interface that has this address, with any prefix. A port gets no packets, and does not count.
-    pub fn holder_of(&self, address: IpNet) -> Option<&Seen> {
-        let has_address = |seen: &Seen| seen.addresses.iter().any(|own| own.addr() == address.addr());
+    pub fn holder_of(&self, address: IpNet) -> Option<&ObservedInterface> {
+        let has_address =
+            |seen: &ObservedInterface| seen.addresses.iter().any(|own| own.addr() == address.addr());
         self.interfaces.iter().find(|seen| seen.master.is_none() && has_address(seen))
     }
 
     /// Finds the `links` that exist. A NIC may have another name.
-    pub fn locate<'a>(&self, links: &'a Links) -> BTreeMap<&'a String, &Seen> {
+    pub fn locate<'a>(&self, links: &'a Links) -> BTreeMap<&'a String, &ObservedInterface> {
         let mut found = BTreeMap::new();
         for (name, link) in links {
             let named = self.named(name);
-            let same: Vec<&Seen> = self.interfaces.iter().filter(|seen| seen.nic == link.nic).collect();
-            let is_other =
-                |seen: &Seen| links.values().any(|other| other.nic.is_some() && other.nic == seen.nic);
+            let same: Vec<&ObservedInterface> =
+                self.interfaces.iter().filter(|seen| seen.nic == link.nic).collect();
+            let is_other = |seen: &ObservedInterface| {
+                links.values().any(|other| other.nic.is_some() && other.nic == seen.nic)
+            };
             let seen = match same.as_slice() {
                 _ if link.nic.is_none() => named,
                 [only] => Some(*only),
@@ -98,7 +101,7 @@ impl Observed {
     pub fn unready<'a>(&self, links: &'a Links) -> Vec<&'a String> {
         let mut names = Vec::new();
         for (name, link) in links.iter().filter(|(_, link)| !link.dhcp && !link.addresses.is_empty()) {
-            let works = |seen: &Seen| {
+            let works = |seen: &ObservedInterface| {
                 seen.is_ready
                     && link.addresses.is_subset(&seen.addresses)
                     && link.routes.iter().all(|route| self.has_route_like(route))

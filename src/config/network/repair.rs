@@ -6,10 +6,10 @@ use std::collections::{BTreeMap, BTreeSet, HashSet};
 
 use ipnet::{IpNet, Ipv4Net};
 
-use super::Base;
+use super::BootNetwork;
 use super::links::{ETHERNET_MTU, Kind, Link, Links, MAIN_TABLE, Route, Step, Tuning, order, steps};
 use super::nics::{misnamed, rename_steps};
-use super::observed::{Observed, Seen};
+use super::observed::{Observed, ObservedInterface};
 
 const GONE: &str = "the NIC is gone: load its driver again, or take it back from a container";
 
@@ -23,7 +23,12 @@ pub struct NetworkRepair {
 }
 
 /// Compares `links` with the kernel. The NICs that have `returned` also get the settings that [`Observed`] lacks.
-pub fn repair(base: &Base, links: &Links, observed: &Observed, returned: &BTreeSet<String>) -> NetworkRepair {
+pub fn repair(
+    base: &BootNetwork,
+    links: &Links,
+    observed: &Observed,
+    returned: &BTreeSet<String>,
+) -> NetworkRepair {
     let (renames, _) = misnamed(links, observed);
     let comparison = Comparison { base, links, observed, found: observed.locate(links) };
     let mut repair = NetworkRepair { steps: rename_steps(&renames), problems: Vec::new() };
@@ -78,15 +83,15 @@ pub fn repair(base: &Base, links: &Links, observed: &Observed, returned: &BTreeS
 }
 
 struct Comparison<'a> {
-    base: &'a Base,
+    base: &'a BootNetwork,
     links: &'a Links,
     observed: &'a Observed,
-    found: BTreeMap<&'a String, &'a Seen>,
+    found: BTreeMap<&'a String, &'a ObservedInterface>,
 }
 
 impl Comparison<'_> {
     /// Returns the part of `link` that the kernel has.
-    fn present(&self, link: &Link, seen: &Seen) -> Link {
+    fn present(&self, link: &Link, seen: &ObservedInterface) -> Link {
         let mut has = link.clone();
         let master = link.master.as_ref().and_then(|master| self.found.get(master));
         if master.is_none_or(|master| seen.master != Some(master.index)) {
@@ -103,7 +108,7 @@ impl Comparison<'_> {
     }
 
     /// Returns the step that gives a bond its MAC address before its ports return. Linux forgets it with the last port.
-    fn lost_address(&self, name: &String, link: &Link, bond: &Seen) -> Option<Step> {
+    fn lost_address(&self, name: &String, link: &Link, bond: &ObservedInterface) -> Option<Step> {
         let Kind::Bond { mac: Some(mac), .. } = link.kind else { return None };
         let is_empty = self.observed.interfaces.iter().all(|port| port.master != Some(bond.index));
         let mut ports = self.links.iter().filter(|(_, port)| port.master.as_ref() == Some(name));
@@ -114,7 +119,7 @@ impl Comparison<'_> {
     /// Returns the steps that take from a port the addresses that another program has moved to its bridge.
     ///
     /// The node may have restored them in the middle of that move, and their routes would hide those of the bridge.
-    fn leave_port(&self, link: &Link, port: &Seen) -> Vec<Step> {
+    fn leave_port(&self, link: &Link, port: &ObservedInterface) -> Vec<Step> {
         let mut steps = Vec::new();
         for address in link.addresses.intersection(&port.addresses) {
             let Some(bridge) = self.observed.holder_of(*address) else { continue };
@@ -142,7 +147,7 @@ impl Comparison<'_> {
     }
 
     /// Returns the IPv4 addresses of `link` that have lost the route to their subnet, as after `ip route flush`.
-    fn without_subnet_route(&self, link: &Link, seen: &Seen) -> Vec<Ipv4Net> {
+    fn without_subnet_route(&self, link: &Link, seen: &ObservedInterface) -> Vec<Ipv4Net> {
         let configured = self.links.values().flat_map(|link| &link.routes);
         let in_main = configured.chain(&seen.routes).filter(|route| route.place().1 == MAIN_TABLE);
         let mut routed: HashSet<IpNet> = in_main.map(|route| route.to).collect();

@@ -4,7 +4,7 @@ use ipnet::IpNet;
 
 use super::links::kernel_names;
 use super::links::{Kind, Link, Links, Route, Rule, Tuning, is_in_loop, order};
-use super::{Base, topmost};
+use super::{BootNetwork, topmost};
 use crate::configuration::interfaces::{Interfaces, is_complete, own};
 use crate::configuration::layer::{Entry, Interface};
 use crate::configuration::modes::BondOptions;
@@ -42,7 +42,7 @@ impl std::fmt::Display for Mistake {
 /// `find` returns the name of the NIC that `pci:…` or a MAC address stands for.
 pub fn resolve(
     wanted: &Interfaces,
-    base: &Base,
+    base: &BootNetwork,
     find: impl Fn(&str) -> Result<String, String>,
 ) -> (Links, Vec<Mistake>) {
     let mut left: Interfaces = wanted.clone();
@@ -70,7 +70,7 @@ pub(crate) fn not_a_nic(name: &str) -> String {
 
 struct Resolver<'a, F> {
     wanted: &'a Interfaces,
-    base: &'a Base,
+    base: &'a BootNetwork,
     find: &'a F,
     links: Links,
 }
@@ -328,7 +328,7 @@ mod tests {
 
     #[test]
     fn a_boot_vlan_moves_onto_the_bond_of_its_card() {
-        let base = Base { vlan: Some(100), ..base() };
+        let base = BootNetwork { vlan: Some(100), ..base() };
         let with_address = |text: &str| {
             let (links, mistakes) = resolve(&toml::from_str(text).unwrap(), &base, |nic| Ok(nic.to_owned()));
             assert_eq!(mistakes, []);
@@ -346,8 +346,8 @@ mod tests {
         );
     }
 
-    fn base() -> Base {
-        Base {
+    fn base() -> BootNetwork {
+        BootNetwork {
             mtu: None,
             families: model::families::Families::Ipv4,
             vlan: None,
@@ -363,7 +363,7 @@ mod tests {
         read_with(text, &base())
     }
 
-    fn read_with(text: &str, base: &Base) -> (Links, Vec<String>) {
+    fn read_with(text: &str, base: &BootNetwork) -> (Links, Vec<String>) {
         let entries: Entries<String, Interface> = toml::from_str(text).unwrap();
         let wanted = entries.into_iter().filter_map(|(name, entry)| match entry {
             Entry::Is(interface) => Some((name, interface)),
@@ -468,7 +468,7 @@ mod tests {
             metric: None,
         };
         let routes = [route("10.1.0.0/16", "172.20.0.7"), route("10.2.0.0/16", "172.20.0.7")];
-        let leased = Base {
+        let leased = BootNetwork {
             address: "172.20.8.9/16".parse().unwrap(),
             gateway: Some([172, 20, 0, 1].into()),
             routes: routes.clone().into(),
@@ -499,7 +499,7 @@ mod tests {
             (format!("{bond}\nv = {{on = 'bond0', vlan = 20}}"), &[9000, 9000, 9000]),
             (format!("{bond}\nv = {{on = 'bond0', vlan = 20, mtu = 1400}}"), &[1500, 1500, 1400]),
         ] {
-            let (links, _) = read_with(&text, &Base { mtu: Some(9000), ..base() });
+            let (links, _) = read_with(&text, &BootNetwork { mtu: Some(9000), ..base() });
             assert_eq!(links.values().map(|link| link.mtu).collect::<Vec<_>>(), expected, "{text}");
         }
     }

@@ -9,7 +9,7 @@ use ipnet::{IpNet, Ipv4Net};
 
 use crate::network::fault::Problem;
 use crate::network::links::{MAIN_TABLE, Step};
-use crate::network::observed::{Observed, Seen};
+use crate::network::observed::{Observed, ObservedInterface};
 
 /// What a node needs.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -39,7 +39,7 @@ pub struct Path {
 #[derive(Debug, Default, PartialEq, Eq)]
 pub struct Comparison<'a> {
     /// The interface to serve on; `None` if there is none.
-    pub interface: Option<&'a Seen>,
+    pub interface: Option<&'a ObservedInterface>,
     /// The steps that restore the node's own addresses, or withdraw those that do harm.
     pub steps: Vec<Step>,
     /// Why the node cannot serve, as long as no step is carried out.
@@ -71,7 +71,7 @@ pub fn compare<'a>(needs: &Needs, observed: &'a Observed, paths: &[Path]) -> Com
 }
 
 /// Returns why a node must not serve on the interface `seen`, or must not add these addresses to it.
-pub fn conflict(added: &[IpNet], seen: &Seen, observed: &Observed) -> Option<Problem> {
+pub fn conflict(added: &[IpNet], seen: &ObservedInterface, observed: &Observed) -> Option<Problem> {
     if let Some(master) = seen.master {
         return Some(Problem::Port { master: observed.name_of(master).unwrap_or_default().to_owned() });
     }
@@ -91,25 +91,25 @@ pub fn conflict(added: &[IpNet], seen: &Seen, observed: &Observed) -> Option<Pro
 }
 
 /// Finds the interface to serve on. Another program may have moved the address to a bridge, or renamed the NIC.
-fn locate<'a>(needs: &Needs, observed: &'a Observed) -> Option<&'a Seen> {
-    let is_same_nic = |seen: &&Seen| needs.nic.is_some() && seen.nic == needs.nic;
+fn locate<'a>(needs: &Needs, observed: &'a Observed) -> Option<&'a ObservedInterface> {
+    let is_same_nic = |seen: &&ObservedInterface| needs.nic.is_some() && seen.nic == needs.nic;
     let named = observed.named(&needs.interface).or_else(|| observed.interfaces.iter().find(is_same_nic));
     if named.is_some_and(|seen| seen.master.is_none()) {
         return named;
     }
     // The bridge may have lost the address since the node has followed it there.
-    let is_followed = |seen: &&Seen| {
+    let is_followed = |seen: &&ObservedInterface| {
         needs.last_index == Some(seen.index) && named.is_some_and(|port| port.master == Some(seen.index))
     };
     observed.holder_of(needs.address).or_else(|| observed.interfaces.iter().find(is_followed)).or(named)
 }
 
-fn has_address(seen: &Seen, address: IpNet) -> bool {
+fn has_address(seen: &ObservedInterface, address: IpNet) -> bool {
     seen.addresses.iter().any(|present| present.addr() == address.addr())
 }
 
 /// Returns the steps that give the interface the node's own addresses again.
-fn restore(needs: &Needs, seen: &Seen) -> Vec<Step> {
+fn restore(needs: &Needs, seen: &ObservedInterface) -> Vec<Step> {
     let name = &seen.name;
     let mut steps = Vec::new();
     if !seen.is_up {
@@ -135,7 +135,7 @@ fn restore(needs: &Needs, seen: &Seen) -> Vec<Step> {
 }
 
 /// Returns the problem, if the packets of a `path` do not leave through the interface `seen`.
-fn detour(path: &Path, address: IpNet, seen: &Seen, observed: &Observed) -> Option<Problem> {
+fn detour(path: &Path, address: IpNet, seen: &ObservedInterface, observed: &Observed) -> Option<Problem> {
     if path.interface == Some(seen.index) {
         return None;
     }

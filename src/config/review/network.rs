@@ -15,7 +15,7 @@ use crate::configuration::interfaces::{Interfaces, is_complete, is_network, own}
 use crate::configuration::layer::{Interface, Layered};
 use crate::configuration::words::InterfaceAddress;
 use crate::configuration::{Configuration, Problem};
-use crate::network::Base;
+use crate::network::BootNetwork;
 use crate::network::links::{Link, Links, is_local, share_subnet};
 use crate::network::resolve::{Mistake, not_a_nic, resolve};
 
@@ -127,7 +127,7 @@ impl Configuration {
 
 /// Resolves the network of a machine with this `address`, assuming that all its NICs exist.
 fn try_network(address: Ipv4Net, families: Families, wanted: &Interfaces) -> Vec<Mistake> {
-    let base = Base {
+    let base = BootNetwork {
         mtu: None,
         port: "the boot port".into(),
         mac: Mac([0; 6]),
@@ -167,7 +167,7 @@ fn wrong_routers(links: &Links) -> Vec<Mistake> {
 }
 
 /// Finds pairs of interfaces of which the kernel would use only one.
-fn conflicts(base: &Base, links: &Links) -> Vec<Mistake> {
+fn conflicts(base: &BootNetwork, links: &Links) -> Vec<Mistake> {
     let mut mistakes = Vec::new();
     for (name, link) in links {
         let Some(entry) = &link.entry else { continue };

@@ -2,7 +2,7 @@
 
 use operator::cold_start::Obstacle as BootObstacle;
 use operator::marks::{Kind, Mark};
-use rollout::Proof;
+use rollout::HealthCriterion;
 
 use super::rollout_summary;
 use crate::advice::{Cause, Command, command_name};
@@ -88,8 +88,12 @@ pub(crate) fn reached(finding: &Finding<'_>, machine: &MachineStatus) -> String 
             let image = status.rollout.signed_image();
             let to = &status.rollout.to;
             return match status.rollout.proof() {
-                Proof::Booted => format!("It booted, but did not complete the rollout of {image} {to}."),
-                Proof::Applied => format!("It runs, but did not complete its change to configuration {to}."),
+                HealthCriterion::Booted => {
+                    format!("It booted, but did not complete the rollout of {image} {to}.")
+                }
+                HealthCriterion::Applied => {
+                    format!("It runs, but did not complete its change to configuration {to}.")
+                }
             };
         }
         Finding::Rebooting => "Its system starts, and reboots within an hour each time.",

@@ -7,7 +7,7 @@ use model::text::Table;
 use model::units::human_seconds;
 use rollout::operator::release_for_all;
 use rollout::status::{RolloutMachine, RolloutStatus, RolloutVerdict};
-use rollout::{Action, Kind, Proof, RestartBy, Rollout, State};
+use rollout::{Action, HealthCriterion, Kind, RestartBy, Rollout, State};
 
 /// Maximum number of waiting machines to list.
 const MAX_WAITING: usize = 3;
@@ -284,8 +284,8 @@ pub fn describe(known: &RolloutStatus, machine: &RolloutMachine) -> String {
             format!("FAILED, for {time}")
         }
         RolloutMachine { unhealthy: true, .. } => match known.rollout.proof() {
-            Proof::Booted => format!("FAILED, in service with {to}, for {time}"),
-            Proof::Applied => format!("FAILED, in service, for {time}"),
+            HealthCriterion::Booted => format!("FAILED, in service with {to}, for {time}"),
+            HealthCriterion::Applied => format!("FAILED, in service, for {time}"),
         },
         RolloutMachine { state: State::Returned, .. } if known.rollout.kind == Kind::Back => {
             format!("FAILED, still running {from}, for {time}")

@@ -12,7 +12,7 @@ use linux::root_dir;
 use linux::squashfs::excerpt::Excerpt;
 use linux::work_dir::WorkDir;
 
-use crate::inside::Inside;
+use crate::inside::PreparedRoot;
 use crate::space::TemporaryError;
 use crate::stored::Stored;
 use crate::tree::{Tree, verified_root};
@@ -80,7 +80,7 @@ impl<'a> Root<'a> {
             let root = tree.root();
             // SQLite writes a file beside its database, even to read it.
             fs::set_permissions(root_dir::real_path(&root, database)?, PermissionsExt::from_mode(0o777))?;
-            let inside = Inside::prepare(&root)?;
+            let inside = PreparedRoot::prepare(&root)?;
             inside.ask(&["rpm", "--dbpath", database, "--query", "--all", "--queryformat", RPM_FORMAT])
         };
         // The mounts belong to a namespace that ends with this thread.

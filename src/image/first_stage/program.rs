@@ -6,7 +6,7 @@ use anyhow::Context;
 use fabric::id::{Hash, ObjectId};
 use fabric::store::Store;
 use fabric::trust::{Arch, Release};
-use model::program::{EARLIER_BUILDS_FILE, STAMP_FILE, Stamp};
+use model::program::{EARLIER_BUILDS_FILE, ProgramStamp, STAMP_FILE};
 use model::version::{EDITION, Version};
 
 use super::compress::{self, Compressor};
@@ -26,7 +26,7 @@ const LINKS: [(&str, &str); 2] = [("sbin/modprobe", "../init"), ("usr/sbin/modpr
 pub struct Program {
     content: Vec<u8>,
     /// What a first stage records about it.
-    pub stamp: Stamp,
+    pub stamp: ProgramStamp,
     /// The last first stage that it was put into. The next one takes its compressed program from there.
     last: Vec<u8>,
 }
@@ -46,7 +46,7 @@ impl Program {
     pub(super) fn read(path: &Path, arch: Arch) -> anyhow::Result<Self> {
         let content = read_program(path, arch)?;
         let is_installed = cross::program(arch).is_ok_and(|installed| installed == path);
-        let stamp = Stamp { hash: Hash::of(&content), version: is_installed.then(Version::own) };
+        let stamp = ProgramStamp { hash: Hash::of(&content), version: is_installed.then(Version::own) };
         Ok(Self { content, stamp, last: Vec::new() })
     }
 
@@ -121,7 +121,7 @@ impl Program {
 ///
 /// # Errors
 /// If `store` lacks that first stage, or it is damaged.
-pub fn stamp(store: &Store, release: &Release) -> anyhow::Result<Option<Stamp>> {
+pub fn stamp(store: &Store, release: &Release) -> anyhow::Result<Option<ProgramStamp>> {
     let stored = Stored::find(store, release.first_stage).context("its first stage is not in the store")?;
     Ok(read_file(&stored.path, STAMP_FILE)?.map(|text| serde_json::from_slice(&text)).transpose()?)
 }

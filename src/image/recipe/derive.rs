@@ -9,7 +9,7 @@ use linux::root_dir;
 use super::hooks::{self, FILES, LIST, PACKAGES};
 use super::keys::ROOT;
 use super::{Content, PlacedFile, Recipe, credentials, make, proxy};
-use crate::inside::Inside;
+use crate::inside::PreparedRoot;
 
 /// Keeps packages from starting their services, which would listen on this computer's network.
 const POLICY: &str = "/usr/sbin/policy-rc.d";
@@ -33,12 +33,12 @@ pub fn apply(recipe: &Recipe, root: &Path) -> anyhow::Result<()> {
         place(root, "prepare apt", &files_for_apt(recipe, adds_policy))?;
     }
     if has_packages || !recipe.repositories.is_empty() {
-        run(&Inside::prepare(root)?, "install the packages", &installation(recipe))?;
+        run(&PreparedRoot::prepare(root)?, "install the packages", &installation(recipe))?;
     }
     if !recipe.files.is_empty() {
         place(root, "place the files", &recipe.files)?;
     }
-    let inside = Inside::prepare(root)?;
+    let inside = PreparedRoot::prepare(root)?;
     for command in &recipe.commands {
         run(&inside, &format!("run `{command}`"), command)?;
     }
@@ -54,7 +54,7 @@ pub fn apply(recipe: &Recipe, root: &Path) -> anyhow::Result<()> {
 }
 
 /// Runs a shell script. `what` is for errors.
-fn run(inside: &Inside<'_>, what: &str, script: &str) -> anyhow::Result<()> {
+fn run(inside: &PreparedRoot<'_>, what: &str, script: &str) -> anyhow::Result<()> {
     // Standard output is for the result of the build.
     let script = format!("exec </dev/null >&2; export DEBIAN_FRONTEND=noninteractive\n{script}");
     let status = inside.run(&["/bin/sh".into(), "-euc".into(), script])?;
@@ -68,7 +68,7 @@ fn place(root: &Path, what: &str, files: &[PlacedFile]) -> anyhow::Result<()> {
     // A symlink would lead to this computer's files.
     ensure!(archive.symlink_metadata().is_err(), "the base has a file /{FILES}: remove it");
     hooks::write_files(files, &archive)?;
-    run(&Inside::without_name_servers(root)?, what, &hooks::placing(files))
+    run(&PreparedRoot::without_name_servers(root)?, what, &hooks::placing(files))
 }
 
 /// Returns the files that apt needs before it reads its sources, and the package files.

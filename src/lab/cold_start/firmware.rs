@@ -11,7 +11,7 @@ use std::time::Duration;
 use fabric::exchange::sim::Scenario;
 use fabric::id::{Hash, NodeId};
 use fabric::swarm::sim::LinkChange;
-use model::crowd::demand::{DEMAND_CHECK, Yield, needs_a_server};
+use model::crowd::demand::{DEMAND_CHECK, RootDelay, needs_a_server};
 use model::crowd::script::{WAITING_ROUND, choose_peers, pause_after, wait_at};
 use pxe::http::LONGEST_WAIT;
 use pxe::http::download_slots::Part;
@@ -73,7 +73,7 @@ struct Client {
     has_kernel: bool,
     has_begun_root: bool,
     /// Since when the download of the machine's root waits for the kernels of others.
-    yields: Option<(u64, Yield)>,
+    yields: Option<(u64, RootDelay)>,
 }
 
 impl Client {
@@ -186,7 +186,7 @@ impl KernelDownloads<'_> {
                 self.serve(machine);
                 if !self.clients[machine].has_begun_root {
                     let took = Duration::from_micros(self.fetch);
-                    let held = Yield::begin(took, self.known_servers(machine), self.loading);
+                    let held = RootDelay::begin(took, self.known_servers(machine), self.loading);
                     self.clients[machine].yields = held.map(|held| (self.now, held));
                     self.yield_to_kernels(machine);
                 }

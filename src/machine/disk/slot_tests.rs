@@ -116,7 +116,7 @@ fn a_disk_starts_with_a_damaged_state_and_its_node_repairs_that() {
     let directory = installation.fixture.directory.path();
     let state = installation.slots.update(directory, |state| state.choose(second)).unwrap();
     let damage = |file| {
-        fat::overwrite(&installation.writable(), installation.layout.efi, file, &"\0".repeat(512)).unwrap()
+        fat::overwrite(&installation.writable(), installation.layout.efi, file, &"\0".repeat(512)).unwrap();
     };
 
     damage("boot/grubenv");

@@ -3,7 +3,7 @@
 use std::net::IpAddr;
 
 use config::network::links::{Route, Rule};
-use config::network::observed::{Observed, Seen};
+use config::network::observed::{Observed, ObservedInterface};
 use ipnet::IpNet;
 use netlink_packet_core::DefaultNla;
 use netlink_packet_route::RouteNetlinkMessage::{GetLink, GetRoute, GetRule};
@@ -54,14 +54,14 @@ fn try_to_observe() -> Result<Observed, NetlinkError> {
 }
 
 /// Decodes `ifinfomsg` and its attributes.
-fn interface(message: &[u8]) -> Option<Seen> {
+fn interface(message: &[u8]) -> Option<ObservedInterface> {
     let (&[_, _, _, _, i0, i1, i2, i3, f0, f1, f2, f3, _, _, _, _], rest) = message.split_first_chunk()?;
     let flags = i32::from_ne_bytes([f0, f1, f2, f3]);
     let attributes = read(rest).ok()?;
     let master = number(&attributes, libc::IFLA_MASTER);
     let is_in_vrf = text(&inner(&attributes, libc::IFLA_LINKINFO), libc::IFLA_INFO_SLAVE_KIND)
         .is_some_and(|kind| kind == "vrf");
-    Some(Seen {
+    Some(ObservedInterface {
         index: u32::from_ne_bytes([i0, i1, i2, i3]),
         name: text(&attributes, libc::IFLA_IFNAME)?,
         nic: nic(&attributes),
@@ -71,7 +71,7 @@ fn interface(message: &[u8]) -> Option<Seen> {
         mtu: number(&attributes, libc::IFLA_MTU)?,
         master: master.filter(|_| !is_in_vrf),
         vrf: master.filter(|_| is_in_vrf),
-        ..Seen::default()
+        ..ObservedInterface::default()
     })
 }
 

@@ -6,7 +6,7 @@ use std::time::Duration;
 use config::network::attempts::Attempts;
 use config::network::fault::{NetworkFault, Problem};
 use config::network::links::Step;
-use config::network::observed::Seen;
+use config::network::observed::ObservedInterface;
 use config::network::serving::{Comparison, Needs, Path, compare, conflict};
 use ipnet::IpNet;
 
@@ -18,7 +18,7 @@ use crate::network::{ipv6, step};
 #[derive(Debug)]
 pub struct Checked {
     /// The interface to serve on; `None` if there is none.
-    pub interface: Option<Seen>,
+    pub interface: Option<ObservedInterface>,
     /// The steps that were carried out.
     pub steps: Vec<Step>,
     /// Why the node still cannot serve.

@@ -25,12 +25,12 @@ pub fn needs_a_server(servers: usize, waiting: usize) -> bool {
 /// The exchange would take most of each server's link, although the last machine needs the time of a whole root after
 /// its kernel in any case.
 #[derive(Debug)]
-pub struct Yield {
+pub struct RootDelay {
     /// The fewest machines without a first stage so far, and since when.
     fewest: (usize, Duration),
 }
 
-impl Yield {
+impl RootDelay {
     /// Starts a delay if that helps the machines that are still `loading`. `took` is the time for the node's own boot blobs.
     #[must_use]
     pub fn begin(took: Duration, servers: usize, loading: usize) -> Option<Self> {
@@ -59,9 +59,9 @@ mod tests {
     #[test]
     fn the_root_yields_on_slow_links_while_the_queue_shrinks_and_not_for_ever() {
         let slow = 2 * SLOW_LINK;
-        assert!(Yield::begin(SLOW_LINK, 3, 100).is_none() && Yield::begin(slow, 3, 3).is_none());
+        assert!(RootDelay::begin(SLOW_LINK, 3, 100).is_none() && RootDelay::begin(slow, 3, 3).is_none());
         let ends = |waiting: fn(usize) -> usize| {
-            let mut held = Yield::begin(slow, 3, waiting(0)).unwrap();
+            let mut held = RootDelay::begin(slow, 3, waiting(0)).unwrap();
             (0..100).find(|&second| !held.continues(Duration::from_secs(second as u64), waiting(second)))
         };
         assert_eq!(

@@ -53,7 +53,7 @@ pub fn target(image: &str) -> Hash {
 
 /// Returns all that an order can boot, by the target of such an order.
 pub fn images(heads: &Heads) -> BTreeMap<Hash, String> {
-    let labels = builds::below(heads, "version/")
+    let labels = builds::with_prefix(heads, "version/")
         .filter_map(|(known, _, version)| Some(format!("{}@{version}", version_of(&known.head)?.0)));
     let all = labels.chain([LOCAL_DISK.to_owned()]);
     all.filter(|image| is_image(heads, image)).map(|image| (target(&image), image)).collect()

@@ -15,7 +15,7 @@ use model::arch::OWN as OWN_ARCH;
 use model::foreign;
 use model::foreign::once::Orders;
 pub(crate) use operator::choice::BootingMachine;
-use operator::choice::{Boot, Chooser, release_meant};
+use operator::choice::{Boot, Chooser, resolve_release};
 use operator::cold_start::ColdStart;
 use pxe::dhcp::ClientKey;
 use rollout::{ALL, Scope};
@@ -212,7 +212,7 @@ impl<'a> Choice<'a> {
 
     /// Returns the release that the rollout of `scope` means by `label`, a `NAME@VERSION`.
     pub(crate) fn rolled_out(self, scope: &Scope, label: &str, arch: Arch) -> Option<ObjectId> {
-        release_meant(self.heads, &scope.head(), label, arch).ok()
+        resolve_release(self.heads, &scope.head(), label, arch).ok()
     }
 
     /// Returns the releases that machines of the fabric boot, and the foreign ones that they may be told to boot.

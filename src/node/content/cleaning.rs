@@ -9,7 +9,9 @@ use fabric::swarm::SwarmHandle;
 use fabric::trust::{Head, Release, SignedRelease, TrustRoot};
 use model::builds;
 use operator::publish::{self, Fabric};
-use operator::store_plan::{Build, Own, ReleaseFacts, Role, Room, Standing, StoreFacts, plan};
+use operator::store_plan::{
+    Build, DiskSpace, ReleaseFacts, Role, RunningRelease, SignatureState, StoreFacts, plan,
+};
 
 use crate::subjects::{KnownRelease, Options, ReleaseMap, Shared};
 
@@ -20,9 +22,9 @@ pub(crate) fn node_facts(options: &Options, own: Option<&KnownRelease>) -> Store
     } else if options.role.stores_in_memory() {
         Role::Memory
     } else {
-        Role::Disk(Room::default())
+        Role::Disk(DiskSpace::default())
     };
-    StoreFacts::new(role, own.map(|own| Own { release: own.id, root: own.release.root.blob }))
+    StoreFacts::new(role, own.map(|own| RunningRelease { release: own.id, root: own.release.root.blob }))
 }
 
 /// One garbage collection of a store.
@@ -92,9 +94,9 @@ impl GcRun {
             // An operator's computer may have thousands of signed releases, and none of them is spare.
             let release = if is_signed && role == Role::Operator { None } else { self.read(id) };
             let standing = match &release {
-                _ if is_signed => Standing::Signed,
-                Some(release) if self.is_removed(id, release) => Standing::Removed,
-                _ => Standing::Unsigned,
+                _ if is_signed => SignatureState::Signed,
+                Some(release) if self.is_removed(id, release) => SignatureState::Removed,
+                _ => SignatureState::Unsigned,
             };
             let build = release.as_ref().map(Build::of);
             releases.push(ReleaseFacts { id, is_used: self.wanted.contains(&id), standing, build });
@@ -116,9 +118,9 @@ impl GcRun {
             .heads(|heads| heads.is_withdrawn(&name) && builds::releases(heads).all(|signed| signed != id))
     }
 
-    fn room(&self) -> anyhow::Result<Room> {
+    fn room(&self) -> anyhow::Result<DiskSpace> {
         let space = self.store.space()?;
-        let mut room = Room {
+        let mut room = DiskSpace {
             total: space.total,
             available: space.available,
             missing: self.missing_bytes(),

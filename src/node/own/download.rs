@@ -24,7 +24,7 @@ use fabric::store::{Blob, StoreError};
 use fabric::trust::{Release, RootMode, SignedRelease};
 use linux::memory;
 use machine::lazy_root::LazyFiles;
-use model::crowd::demand::{DEMAND_CHECK, Yield, needs_a_server};
+use model::crowd::demand::{DEMAND_CHECK, RootDelay, needs_a_server};
 use model::event::{Event, Events};
 use model::families::number_in;
 use model::paths::replace_file;
@@ -392,7 +392,9 @@ impl Download {
 
     /// Waits while a crowd needs the links for its kernels. This node's boot blobs `took` that long.
     async fn yield_to_kernels(&self, took: Duration) {
-        let Some(mut held) = Yield::begin(took, self.servers(), self.demand().await.loading) else { return };
+        let Some(mut held) = RootDelay::begin(took, self.servers(), self.demand().await.loading) else {
+            return;
+        };
         let began = Instant::now();
         while held.continues(began.elapsed(), self.demand().await.loading) {
             tokio::time::sleep(DEMAND_CHECK).await;

@@ -13,7 +13,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use fabric::content::BlobRef;
-use fabric::exchange::Holding;
+use fabric::exchange::PeerHolding;
 use fabric::id::NodeId;
 use fabric::store::Blob;
 use fabric::swarm::{MemberInfo, NodeKey};
@@ -234,7 +234,7 @@ impl LazyRoot {
     fn supply<T>(
         &self,
         known: &KnownRelease,
-        holdings: &[Holding],
+        holdings: &[PeerHolding],
         read: impl FnOnce(RootAvailability<'_>) -> T,
     ) -> T {
         let chunks = self.root.get().map_or(u32::MAX, |root| root.index().count());

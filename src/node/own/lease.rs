@@ -20,7 +20,7 @@ use model::paths::replace_file;
 use nix::time::{ClockId, clock_gettime};
 use pxe::dhcp::arp::Prober;
 use pxe::dhcp::host::socket::ClientSocket;
-use pxe::dhcp::host::{Client, Holding, Identity, Lease, Outgoing, Policy};
+use pxe::dhcp::host::{Client, ClientLease, Identity, Lease, Outgoing, Policy};
 use pxe::dhcp::interface::Interface;
 use pxe::dhcp::{Authority, Network};
 use tokio::time::sleep;
@@ -38,18 +38,19 @@ const FILE: &str = "lease.json";
 const FIRST_LEASE_WITHIN: Duration = Duration::from_secs(10);
 
 /// Returns what an earlier node of this boot knew about the address of this one.
-pub(crate) fn inherited(options: &Options) -> Holding {
+pub(crate) fn inherited(options: &Options) -> ClientLease {
     let bytes = std::fs::read(options.state.join(FILE)).unwrap_or_default();
-    let holding: Holding = serde_json::from_slice(&bytes).unwrap_or_default();
-    let is_own = holding.lease.as_ref().is_none_or(|lease| lease.terms.address == options.address.addr());
-    if is_own { holding } else { Holding::default() }
+    let client_lease: ClientLease = serde_json::from_slice(&bytes).unwrap_or_default();
+    let is_own =
+        client_lease.lease.as_ref().is_none_or(|lease| lease.terms.address == options.address.addr());
+    if is_own { client_lease } else { ClientLease::default() }
 }
 
 /// Whether the `settings` have another netmask or other routes than the lease, which keeps its own until a reboot.
-pub(crate) fn is_outdated(holding: &Holding, settings: &ActiveSettings) -> bool {
+pub(crate) fn is_outdated(client_lease: &ClientLease, settings: &ActiveSettings) -> bool {
     let ActiveSettings { configuration, own_name, .. } = settings;
     let outdates = |lease: &Lease| configuration.outdates(&lease.terms, own_name.as_deref());
-    configuration.is_understood() && holding.lease.as_ref().is_some_and(outdates)
+    configuration.is_understood() && client_lease.lease.as_ref().is_some_and(outdates)
 }
 
 pub(crate) struct LeaseClient {
@@ -60,7 +61,7 @@ pub(crate) struct LeaseClient {
     pub(crate) phase: Reader<Phase>,
     pub(crate) settings: Reader<Option<Shared<ActiveSettings>>>,
     pub(crate) site: Reader<Site>,
-    pub(crate) lease: Writer<Holding>,
+    pub(crate) lease: Writer<ClientLease>,
     pub(crate) lease_fault: FaultOutput,
 }
 
@@ -76,7 +77,7 @@ impl Task for LeaseClient {
         let mut link = LinkWatch::new(self.link.clone())?;
         let mut sightings = self.site.get().sightings;
         loop {
-            client.set_policy(self.policy(client.holding()));
+            client.set_policy(self.policy(client.client_lease()));
             let seen = self.site.get().sightings;
             if seen != sightings {
                 sightings = seen;
@@ -122,14 +123,14 @@ impl LeaseClient {
         self.lease.get().lease.map_or(self.options.address.addr(), |lease| lease.terms.address)
     }
 
-    fn policy(&self, holding: &Holding) -> Policy {
+    fn policy(&self, client_lease: &ClientLease) -> Policy {
         let settings = self.settings.get().filter(|settings| settings.configuration.is_understood());
         let situation = Situation {
             configuration: settings.as_ref().map(|settings| &*settings.configuration),
             listed_as: settings.as_ref().and_then(|settings| settings.own_name.as_deref()),
             provisional_name: &self.options.name,
             address: self.address(),
-            holding,
+            client_lease,
             offer: self.site.get().offer,
         };
         situation.policy()
@@ -179,14 +180,14 @@ impl LeaseClient {
     }
 
     fn publish(&self, client: &Client, now: Duration) {
-        let holding = client.holding();
-        if self.lease.set(holding.clone())
-            && let Err(error) = self.save(holding)
+        let client_lease = client.client_lease();
+        if self.lease.set(client_lease.clone())
+            && let Err(error) = self.save(client_lease)
         {
             tracing::warn!("{error:#}; the next node of this machine confirms its lease again");
         }
         let fault =
-            fault(holding, now).or_else(|| self.waits_for_site(client, now).then_some(Fault::NoLease));
+            fault(client_lease, now).or_else(|| self.waits_for_site(client, now).then_some(Fault::NoLease));
         if self.lease_fault.set(fault.clone())
             && let Some(fault) = fault
         {
@@ -200,22 +201,22 @@ impl LeaseClient {
             self.settings.get().and_then(|settings| settings.configuration.authority_at(self.address()));
         let has_server = decided == Some(Authority::Site) || self.site.get().offer.is_some();
         has_server
-            && self.policy(client.holding()).authority == Authority::Site
-            && client.holding().site_lease().is_none()
+            && self.policy(client.client_lease()).authority == Authority::Site
+            && client.client_lease().site_lease().is_none()
             && client.waited(now) >= FIRST_LEASE_WITHIN
     }
 
-    fn save(&self, holding: &Holding) -> anyhow::Result<()> {
-        replace_file(&self.options.state.join(FILE), &serde_json::to_vec_pretty(holding)?)
+    fn save(&self, client_lease: &ClientLease) -> anyhow::Result<()> {
+        replace_file(&self.options.state.join(FILE), &serde_json::to_vec_pretty(client_lease)?)
     }
 }
 
 /// Returns what is wrong with the lease. The fabric's own may end: nodes keep the addresses of nodes free.
-fn fault(holding: &Holding, now: Duration) -> Option<Fault> {
-    if let Some(server) = holding.refused_by {
+fn fault(client_lease: &ClientLease, now: Duration) -> Option<Fault> {
+    if let Some(server) = client_lease.refused_by {
         return Some(Fault::LeaseRefused { server });
     }
-    let ended = holding.site_lease().filter(|lease| lease.ends_at <= now)?;
+    let ended = client_lease.site_lease().filter(|lease| lease.ends_at <= now)?;
     Some(Fault::LeaseEnded { server: ended.terms.server })
 }
 

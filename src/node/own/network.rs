@@ -27,7 +27,7 @@ use futures::future::OptionFuture;
 use machine::lazy_root::LazyFiles;
 use machine::network::{NetworkTrial, State, managers};
 use model::event::{Event, Events};
-use pxe::dhcp::host::Holding;
+use pxe::dhcp::host::ClientLease;
 use pxe::link_changes::LinkChanges;
 use tokio::process::Command;
 use tokio::time::timeout;
@@ -99,7 +99,7 @@ pub(crate) struct Network {
     pub(crate) witnesses: Witnesses,
     pub(crate) phase: Reader<Phase>,
     pub(crate) settings: Reader<Option<Shared<ActiveSettings>>>,
-    pub(crate) lease: Reader<Holding>,
+    pub(crate) lease: Reader<ClientLease>,
     pub(crate) link: Writer<Link>,
     pub(crate) new_address: Writer<Option<NewAddress>>,
     pub(crate) nics: Writer<Nics>,
@@ -277,7 +277,7 @@ impl Network {
             return true;
         }
         let files = LazyFiles::of(&self.options.state);
-        let mut followed = Holding::default();
+        let mut followed = ClientLease::default();
         while files.is_arriving() {
             // Without its address, the machine would never get the rest of the root.
             if self.lease.get() != followed {

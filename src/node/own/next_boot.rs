@@ -27,7 +27,7 @@ use model::kernel_cmdline::installed::is_of_loader;
 use model::kernel_cmdline::sealed::{self, NotEnrolled};
 use model::kernel_cmdline::words;
 use model::secure_boot::{self, SIGNED_KERNEL};
-use pxe::dhcp::host::Holding;
+use pxe::dhcp::host::ClientLease;
 use serde::{Deserialize, Serialize};
 
 use super::disk::own_slots;
@@ -176,7 +176,7 @@ pub(crate) struct BootPlanner {
     pub(crate) fetcher: Fetcher,
     pub(crate) catalog: Catalog,
     pub(crate) members: Reader<Arc<[Member]>>,
-    pub(crate) lease: Reader<Holding>,
+    pub(crate) lease: Reader<ClientLease>,
 }
 
 impl BootPlanner {
@@ -315,14 +315,14 @@ impl BootPlanner {
         }
         let more_args = self.fetcher.swarm.heads(KeepIdentity::of).before(arguments);
         let epoch = self.fetcher.swarm.heads(fabric::heads::Heads::epoch);
-        let holding = self.lease.get();
+        let client_lease = self.lease.get();
         let configured = configuration.subnet_of(address.addr()).map(|subnet| subnet.network.prefix());
-        let prefix = match &holding.lease {
+        let prefix = match &client_lease.lease {
             Some(lease) if lease.terms.is_from_node => configured.unwrap_or(lease.terms.prefix),
             Some(lease) => lease.terms.prefix,
             None => address.prefix_len(),
         };
-        let leased_router = holding.site_lease().and_then(|lease| lease.terms.router());
+        let leased_router = client_lease.site_lease().and_then(|lease| lease.terms.router());
         let script = Script {
             release: id,
             epoch,

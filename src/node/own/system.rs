@@ -34,7 +34,7 @@ use model::kernel_cmdline::{sealed, unknown};
 use model::paths::replace_file;
 use nix::sys::statvfs::{FsFlags, statvfs};
 use operator::waves::settings_id;
-use pxe::dhcp::host::{Holding, Terms};
+use pxe::dhcp::host::{ClientLease, Terms};
 use pxe::dhcp::{ClientKey, Mode};
 use rollout::{Part, upgrade};
 use tokio::sync::mpsc;
@@ -217,7 +217,7 @@ pub(crate) struct OwnSystem {
     pub(crate) disk_problem: Reader<Option<String>>,
     pub(crate) nics: Reader<Nics>,
     pub(crate) services: Reader<Services>,
-    pub(crate) lease: Reader<Holding>,
+    pub(crate) lease: Reader<ClientLease>,
     pub(crate) configured: Writer<Configured>,
 }
 
@@ -512,8 +512,8 @@ struct LeasedServers {
     time_servers: Vec<Ipv4Addr>,
 }
 
-fn leased_servers(holding: &Holding) -> LeasedServers {
-    let Some(lease) = holding.site_lease() else { return LeasedServers::default() };
+fn leased_servers(client_lease: &ClientLease) -> LeasedServers {
+    let Some(lease) = client_lease.site_lease() else { return LeasedServers::default() };
     let Terms { name_servers, search, time_servers, .. } = lease.terms.clone();
     LeasedServers { name_servers, search, time_servers }
 }

@@ -22,7 +22,7 @@ use linux::mac::Mac;
 use machine::carry;
 use model::arch;
 use model::event::{Event, Events};
-use rollout::upgrade::{LastCopy, Memory, Next, Observation, Outcome, Task, Upgrade};
+use rollout::upgrade::{LastCopy, Next, Observation, Outcome, PersistedState, Task, Upgrade};
 use rollout::{Action, Candidate, Kind, Report, Rollout, Scope, State, Step};
 use tokio::time::{Instant, sleep, sleep_until};
 use tokio_util::sync::CancellationToken;
@@ -44,7 +44,7 @@ use crate::transfer::copies::Copies;
 
 /// How long a successor may give no answer. Nobody serves meanwhile, but a busy machine can be that slow.
 pub(crate) const SILENCE_TIMEOUT: Duration = Duration::from_secs(90);
-/// The file in the state directory that keeps the [`Memory`].
+/// The file in the state directory that keeps the [`PersistedState`].
 const MEMORY: &str = "upgrade.json";
 /// Pause before the steps of other machines cause the next decision, per machine and in all. A decision counts all machines.
 /// The end of a task and a signed change do not wait, so a machine still sees an alarm before it reboots.
@@ -119,7 +119,7 @@ impl supervisor::Task for Upgrader {
 
 impl Upgrader {
     /// Waits until other nodes have sent the step that this machine reported before it booted.
-    async fn last_step(&self, mac: Mac) -> Memory {
+    async fn last_step(&self, mac: Mac) -> PersistedState {
         // A peer that has just booted knows no states yet. So wait for a peer that can send the settings.
         self.catalog.settings.until(Option::is_some).await;
         machine_states::caught_up(&self.catalog.swarm).await;
@@ -130,7 +130,8 @@ impl Upgrader {
         let is_from_disk = self.options.first_peers.is_empty()
             && matches!(slots_around(&self.options, self.tasks.fetcher.store.path()).await, Ok(Some(_)));
         let step = if is_from_disk { state.step.after_new_kernel() } else { state.step };
-        Memory::after_boot(step, why, state.baseline).with_candidate(self.candidate_at_boot(step).await)
+        PersistedState::after_boot(step, why, state.baseline)
+            .with_candidate(self.candidate_at_boot(step).await)
     }
 
     /// Returns the candidate for which this machine has rebooted, if it has done that through its firmware.
@@ -143,13 +144,13 @@ impl Upgrader {
     }
 
     /// Saves a memory, and then asks for the settings that it names.
-    fn keep(&self, file: &Path, memory: &Memory) {
+    fn keep(&self, file: &Path, memory: &PersistedState) {
         save(file, memory);
         self.wanted.set(Wanted::of(memory.candidate()));
     }
 
     /// Takes this machine through its rollouts. Never returns.
-    async fn drive(&self, mac: Mac, memory: Memory, file: &Path) {
+    async fn drive(&self, mac: Mac, memory: PersistedState, file: &Path) {
         let mut catalog = self.catalog.clone();
         let mut steps = self.catalog.rollouts.clone();
         let mut release = self.release.clone();
@@ -289,7 +290,7 @@ impl Upgrader {
 
     /// Publishes the current step, which is replicated from there, and emits an event for each new one.
     fn publish_steps(&self, upgrade: &mut Upgrade, next: &Next, assignment: Option<&Assignment>) {
-        let Memory { step, busy, baseline, .. } = upgrade.memory();
+        let PersistedState { step, busy, baseline, .. } = upgrade.memory();
         let (why, trouble) = upgrade.memory().reason();
         if !needs_root(assignment.map(|assigned| assigned.rollout.action), step.state, next) {
             self.tasks.staged.set(None);
@@ -408,7 +409,7 @@ fn version_in(assignment: Option<&Assignment>, runs: &KnownRelease) -> String {
 }
 
 /// Saves a memory, unless it is empty: the next process must then ask other nodes.
-fn save(file: &Path, memory: &Memory) {
+fn save(file: &Path, memory: &PersistedState) {
     if memory.step == Step::default() {
         return;
     }

@@ -2,7 +2,7 @@
 //!
 //! [`Announcer`] reads `services`, `offer` and `fitness`. It alone changes this node's description in the swarm.
 
-use fabric::swarm::{Keeping, MemberInfo, SwarmHandle};
+use fabric::swarm::{MemberInfo, RetentionInfo, SwarmHandle};
 
 use crate::subjects::{Fitness, Offer, Reader, Services, any_change};
 use crate::supervisor::{OnFailure, Stops, Task};
@@ -26,7 +26,7 @@ impl Task for Announcer {
             let has_started = self.services.read(|services| services.serves_boot && services.dhcp.is_some());
             let boots = has_started && self.fitness.read(Fitness::answers);
             let Offer { release, own_root, spare_mib } = self.offer.get();
-            let keeping = self.me.keeping.map(|keeping| Keeping { own_root, ..keeping });
+            let keeping = self.me.keeping.map(|keeping| RetentionInfo { own_root, ..keeping });
             let http_port = self.services.read(|services| services.http_port);
             let me = MemberInfo { boots, http_port, release, spare_mib, keeping, ..self.me.clone() };
             if let Err(error) = self.swarm.update_me(me).await {

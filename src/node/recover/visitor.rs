@@ -15,8 +15,8 @@ use fabric::exchange::ExchangeHandle;
 use fabric::heads::Heads;
 use fabric::peering::{Peering, PeeringEvent};
 use fabric::swarm::{
-    AdmissionEvent, FabricTag, Incompatibility, Keeping, MemberInfo, NodeKey, Swarm, SwarmConfig, SwarmEvent,
-    SwarmHandle,
+    AdmissionEvent, FabricTag, Incompatibility, MemberInfo, NodeKey, RetentionInfo, Swarm, SwarmConfig,
+    SwarmEvent, SwarmHandle,
 };
 use fabric::trust::{DatedHead, Head, Operator, Signed};
 use model::version::Version;
@@ -117,7 +117,7 @@ impl TemporaryNode {
             first_peers: vec![peer],
             mdns: false,
             me: MemberInfo {
-                keeping: Some(Keeping::default()),
+                keeping: Some(RetentionInfo::default()),
                 version: Version::own().announced(),
                 ..MemberInfo::new(name, number)
             },

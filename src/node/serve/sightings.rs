@@ -9,7 +9,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
-use config::vouch::Sighting;
+use config::vouch::BootObservation;
 use fabric::codec;
 use fabric::swarm::{Record, SwarmHandle};
 use fleet::facts::BootStage;
@@ -37,7 +37,7 @@ const FRESH: Duration = Duration::from_secs(60);
 /// The sightings of this node that are not written yet.
 #[derive(Default)]
 pub(crate) struct FirmwareSteps {
-    waiting: Mutex<BTreeMap<Mac, Sighting>>,
+    waiting: Mutex<BTreeMap<Mac, BootObservation>>,
     arrived: Notify,
 }
 
@@ -49,13 +49,13 @@ impl FirmwareSteps {
                 if class.is_some_and(ClientClass::boots) =>
             {
                 match (stage, address) {
-                    (Stage::Ack, Some(address)) => (client, Sighting::At(*address)),
-                    (Stage::ProxyOffer, _) => (client, Sighting::Unaddressed),
+                    (Stage::Ack, Some(address)) => (client, BootObservation::At(*address)),
+                    (Stage::ProxyOffer, _) => (client, BootObservation::Unaddressed),
                     _ => return,
                 }
             }
             Step::Observed(Observation::AddressElsewhere { client, address }) => {
-                (client, Sighting::At(*address))
+                (client, BootObservation::At(*address))
             }
             _ => return,
         };
@@ -69,11 +69,11 @@ impl FirmwareSteps {
         if boots.get(client).is_some_and(|boot| boot.progress.stage == BootStage::Foreign)
             && let Ok(mac) = client.parse()
         {
-            self.add(mac, Sighting::OtherImage);
+            self.add(mac, BootObservation::OtherImage);
         }
     }
 
-    fn add(&self, mac: Mac, sighting: Sighting) {
+    fn add(&self, mac: Mac, sighting: BootObservation) {
         let mut waiting = self.waiting.lock();
         if waiting.len() < MAX_WAITING {
             waiting.insert(mac, sighting);
@@ -87,7 +87,7 @@ impl FirmwareSteps {
 pub(crate) struct Seen {
     /// Orders the sightings of one machine, whichever node has written them.
     counter: u64,
-    pub(crate) sighting: Sighting,
+    pub(crate) sighting: BootObservation,
     age: Duration,
 }
 
@@ -103,7 +103,7 @@ impl Contents for Sightings {
             Some((Mac(record.key.try_into().ok()?), Seen { counter, sighting, age: record.age }))
         };
         let mut all: Vec<_> = records.into_iter().filter_map(decode).collect();
-        all.sort_by_key(|(_, seen)| (seen.counter, seen.sighting == Sighting::OtherImage));
+        all.sort_by_key(|(_, seen)| (seen.counter, seen.sighting == BootObservation::OtherImage));
         Self(all.into_iter().collect())
     }
 }
@@ -124,16 +124,20 @@ impl Topic<Sightings> {
     }
 }
 
-fn record(mac: Mac, counter: u64, sighting: Sighting) -> anyhow::Result<fabric::swarm::NewRecord> {
+fn record(mac: Mac, counter: u64, sighting: BootObservation) -> anyhow::Result<fabric::swarm::NewRecord> {
     Ok(topic::record(SIGHTINGS, mac.0.to_vec(), codec::encode(RECORD, &(counter, sighting))?))
 }
 
 /// Whether a record must say `sighting`, after the `last` one.
-fn is_news(last: Option<&Seen>, sighting: Sighting) -> bool {
+fn is_news(last: Option<&Seen>, sighting: BootObservation) -> bool {
     match (last, sighting) {
         // The machine can get no voucher anyway.
-        (None | Some(Seen { sighting: Sighting::OtherImage, .. }), Sighting::OtherImage) => false,
-        (Some(Seen { sighting: Sighting::At(_), age, .. }), Sighting::Unaddressed) => *age > FRESH,
+        (None | Some(Seen { sighting: BootObservation::OtherImage, .. }), BootObservation::OtherImage) => {
+            false
+        }
+        (Some(Seen { sighting: BootObservation::At(_), age, .. }), BootObservation::Unaddressed) => {
+            *age > FRESH
+        }
         _ => last.is_none_or(|last| last.sighting != sighting || last.age > FRESH),
     }
 }
@@ -163,7 +167,7 @@ impl Task for SightingWriter {
 }
 
 impl SightingWriter {
-    async fn write(&self, waiting: BTreeMap<Mac, Sighting>) -> anyhow::Result<()> {
+    async fn write(&self, waiting: BTreeMap<Mac, BootObservation>) -> anyhow::Result<()> {
         let is_waiting = |key: &[u8]| key.try_into().is_ok_and(|mac| waiting.contains_key(&Mac(mac)));
         let Sightings(known) = self.sightings.read_some(is_waiting).await;
         let mut records = Vec::new();
@@ -190,8 +194,8 @@ mod tests {
     #[test]
     fn only_an_answer_to_firmware_on_port_67_is_a_sighting() {
         for (class, stage, expected) in [
-            ("bios-ipxe", Stage::Ack, Some(Sighting::At([10, 77, 0, 30].into()))),
-            ("bios-ipxe", Stage::ProxyOffer, Some(Sighting::Unaddressed)),
+            ("bios-ipxe", Stage::Ack, Some(BootObservation::At([10, 77, 0, 30].into()))),
+            ("bios-ipxe", Stage::ProxyOffer, Some(BootObservation::Unaddressed)),
             ("bios-ipxe", Stage::Request, None),
             ("bios-ipxe", Stage::ProxyAck, None),
             ("plain", Stage::Ack, None),

@@ -10,7 +10,7 @@ use std::time::Duration;
 
 use anyhow::Context;
 use config::configuration::Configuration;
-use config::network::Base;
+use config::network::BootNetwork;
 use ipnet::{IpNet, Ipv4Net};
 use machine::network::netlink::{self, LinkIndex};
 use machine::network::{State, ipv6, serving};
@@ -158,7 +158,7 @@ impl AddressChange {
         // A machine that has booted without IPv4 knows no router of that family.
         let configured = self.configuration.gateway_of(number.addr(), Some(&config.name));
         let gateway = if config.families.has_ipv4() { state.base.gateway } else { configured };
-        let base = Base { families: self.families, gateway, ..state.base.clone() };
+        let base = BootNetwork { families: self.families, gateway, ..state.base.clone() };
         state.rebase(base, &BTreeSet::new())?;
         state.write(&config.state)
     }

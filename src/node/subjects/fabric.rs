@@ -16,7 +16,7 @@ use model::foreign::{self, Manifest};
 use model::identity::admission::{NOT_ADMITTED, REVOKED};
 use model::{arch, secure_boot};
 use operator::waves::object_id;
-use rollout::{Candidate, Knowledge, Progress, Reports, Rollout, Scope, Step};
+use rollout::{Candidate, FabricState, Progress, Reports, Rollout, Scope, Step};
 
 use super::{Reader, Shared};
 
@@ -221,7 +221,7 @@ pub(crate) struct KnownRollout {
 }
 
 impl KnownRollout {
-    pub(crate) fn progress(&self, knowledge: Knowledge<'_>) -> Progress<'_> {
+    pub(crate) fn progress(&self, knowledge: FabricState<'_>) -> Progress<'_> {
         Progress::new(&self.rollout, self.is_held || self.in_conflict, knowledge)
     }
 }
@@ -263,10 +263,10 @@ impl Rollouts {
     pub(crate) fn with_knowledge<T>(
         &self,
         online: &BTreeSet<Mac>,
-        read: impl FnOnce(Knowledge<'_>) -> T,
+        read: impl FnOnce(FabricState<'_>) -> T,
     ) -> T {
         let rollouts: Vec<&Rollout> = self.by_scope.values().map(|known| &*known.rollout).collect();
         let online = online.iter().map(|mac| mac.0).collect();
-        read(Knowledge { rollouts: &rollouts, reports: &self.steps, online: &online })
+        read(FabricState { rollouts: &rollouts, reports: &self.steps, online: &online })
     }
 }

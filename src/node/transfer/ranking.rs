@@ -108,7 +108,8 @@ mod tests {
         let now = Instant::now();
         let order = |ranking: &Ranking, now| {
             let mut asked = HashSet::new();
-            let next = || ranking.next(now, &asked).cloned().inspect(|holder| _ = asked.insert(it.clone()));
+            let next =
+                || ranking.next(now, &asked).cloned().inspect(|holder| _ = asked.insert(holder.clone()));
             std::iter::from_fn(next).map(|holder| holder.address.port()).collect::<Vec<_>>()
         };
         ranking.set([1, 2, 3, 4].map(holder).into());

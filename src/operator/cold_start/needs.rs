@@ -12,7 +12,7 @@ use model::{arch, builds};
 use rollout::{ALL, Action, Kind};
 
 use super::ColdStart;
-use crate::choice::{Cohort, Reason, release_meant};
+use crate::choice::{Cohort, Reason, resolve_release};
 
 /// A reason for a version to exist.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -83,7 +83,7 @@ impl ColdStart<'_> {
         for (head, order) in once::signed(self.heads, now) {
             for release in arch::ALL
                 .into_iter()
-                .filter_map(|arch| release_meant(self.heads, &head, &order.image, arch).ok())
+                .filter_map(|arch| resolve_release(self.heads, &head, &order.image, arch).ok())
             {
                 needs.push(Need { release, label: order.image.clone(), why: NeedReason::Ordered });
             }
@@ -140,7 +140,7 @@ impl ColdStart<'_> {
         let mut needs = Vec::new();
         for label in self.configuration.group_images().filter(|image| split(image).1.is_some()) {
             for arch in arch::ALL {
-                if let Ok(release) = release_meant(self.heads, Head::CONFIG, label, arch) {
+                if let Ok(release) = resolve_release(self.heads, Head::CONFIG, label, arch) {
                     needs.push(Need { release, label: label.to_owned(), why: NeedReason::Pinned });
                 }
             }
@@ -209,7 +209,8 @@ impl ColdStart<'_> {
             .find(|(group, rollout)| *group == ALL && rollout.moved_image() == Some(image))?;
         let head = Decision::Rollout(ALL).to_string();
         let arch = arch::parse(arch).ok()?;
-        let find = |version: &str| release_meant(self.heads, &head, &format!("{image}@{version}"), arch).ok();
+        let find =
+            |version: &str| resolve_release(self.heads, &head, &format!("{image}@{version}"), arch).ok();
         // If the architecture lacks either version, its machines fall back to the released one.
         find(&rollout.to).and(find(rollout.safe_version()))
     }

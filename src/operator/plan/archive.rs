@@ -44,7 +44,7 @@ pub(super) fn archive(planner: &Planner<'_>) -> Decided {
 
 /// Says what to do if a node may be too old for archives. Such a node would restore withdrawn heads.
 fn obstacle(view: &View<'_>) -> Option<String> {
-    if matches!(view.sight, ClusterView::CutOff | ClusterView::NoNode) {
+    if matches!(view.cluster_view, ClusterView::CutOff | ClusterView::NoNode) {
         return Some("sign a change beside a node that has peers".to_owned());
     }
     let old = old_programs::older_than(PREVIOUS_EDITION, view, view.choices().ok())?;

@@ -260,7 +260,7 @@ fn renamed_builds_of_log(view: &View<'_>) -> anyhow::Result<Vec<Build>> {
     let heads = &view.fabric.heads;
     let mut renamed = Vec::new();
     // Reading the log is slow in a large fabric.
-    let mut versions = builds::below(heads, "version/");
+    let mut versions = builds::with_prefix(heads, "version/");
     if versions.all(|(_, release, version)| builds::plain(&version, release) == version) {
         return Ok(renamed);
     }
@@ -270,7 +270,7 @@ fn renamed_builds_of_log(view: &View<'_>) -> anyhow::Result<Vec<Build>> {
         let (image, Some(version)) = split(label) else { continue };
         for arch in arch::ALL {
             if let Some(BuildLookup::Release(release)) =
-                builds::meant(heads, Head::CONFIG, image, version, arch)
+                builds::look_up(heads, Head::CONFIG, image, version, arch)
                 && builds::find(heads, image, version, arch) != Some(release)
             {
                 renamed.push(Build::new(&Head::version(image, version, arch), release));
@@ -284,7 +284,7 @@ fn renamed_builds_of_log(view: &View<'_>) -> anyhow::Result<Vec<Build>> {
 fn pins_removed_build(heads: &Heads, configuration: &Configuration) -> bool {
     let is_removed = |label: &str, arch| {
         let (image, version) = split(label);
-        builds::meant(heads, Head::CONFIG, image, version.unwrap_or_default(), arch)
+        builds::look_up(heads, Head::CONFIG, image, version.unwrap_or_default(), arch)
             == Some(BuildLookup::Removed)
     };
     pins(configuration).into_iter().any(|label| arch::ALL.into_iter().any(|arch| is_removed(label, arch)))

@@ -74,7 +74,7 @@ fn note(now: &Configuration, next: &Configuration) -> Note {
 fn check_nodes(planner: &mut Planner<'_>, next: &Configuration) -> anyhow::Result<()> {
     let view = planner.view;
     let Some(local) = view.node.as_ref().filter(|node| !node.peers.is_empty()) else {
-        if matches!(view.sight, ClusterView::CutOff | ClusterView::NoNode) {
+        if matches!(view.cluster_view, ClusterView::CutOff | ClusterView::NoNode) {
             planner.note(Note::Unchecked);
         }
         return Ok(());

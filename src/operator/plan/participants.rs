@@ -95,7 +95,7 @@ impl<'a> Participants<'a> {
         let heads = &view.fabric.heads;
         let chooser = choices.chooser();
         let prefix = format!("version/{image}/");
-        let versions = builds::below(heads, &prefix).map(|(_, release, version)| (release, version));
+        let versions = builds::with_prefix(heads, &prefix).map(|(_, release, version)| (release, version));
         let mut sorted = Self { versions: versions.collect(), ..Self::default() };
         for machine in &view.machines {
             // A node that is online without an image is an operator's computer.

@@ -43,7 +43,7 @@ pub(super) fn keep(planner: &Planner<'_>, rule: Option<Retention>, image: Option
     let mut signer = planner.signer()?;
     if let Some(image) = image {
         ensure!(!image.contains('@'), "--image takes the name of an image, without a version");
-        let exists = builds::below(&view.fabric.heads, &format!("version/{image}/")).next().is_some();
+        let exists = builds::with_prefix(&view.fabric.heads, &format!("version/{image}/")).next().is_some();
         ensure!(exists, "there is no image `{image}`: `bootfabric image ls` lists them");
     }
     rule.sign(&mut signer, image)?;
@@ -139,7 +139,7 @@ fn beyond_count(newest_first: &[Version], rules: &Heads) -> BTreeSet<ObjectId> {
 /// Returns the releases that machines run or boot, or ran until they stopped answering.
 fn running(view: &View<'_>) -> Result<BTreeSet<ObjectId>, Refused> {
     const UNKNOWN: &str = "only a node with peers knows which versions machines run";
-    match view.sight {
+    match view.cluster_view {
         ClusterView::CutOff => Err(Refused::CutOff(format!("{UNKNOWN}: check this computer's link"))),
         ClusterView::NoNode => Err(Refused::NoNode(format!("{UNKNOWN}: run `bootfabric up`"))),
         ClusterView::Current | ClusterView::NoMachines => {

@@ -17,7 +17,7 @@ use rollout::{Action, Kind, Rollout, Scope, State};
 
 pub use self::note::Note;
 pub use self::start::{Started, releases};
-use crate::choice::release_meant;
+use crate::choice::resolve_release;
 use crate::machines::{Machine, names};
 use crate::outlook::{Outlook, architectures};
 use crate::plan::participants::Participants;
@@ -205,7 +205,7 @@ fn way_back(planner: &mut Planner<'_>, known: &RolloutStatus) -> anyhow::Result<
 
     let heads = &view.fabric.heads;
     let label = format!("{image}@{}", rollout.to);
-    let resolve = |arch| release_meant(heads, &scope.head(), &label, arch);
+    let resolve = |arch| resolve_release(heads, &scope.head(), &label, arch);
     if !arch::ALL.into_iter().any(|arch| resolve(arch).is_ok()) {
         if let Err(error) = find_release(heads, &label, None) {
             bail!("the way back is gone: {error}. `bootfabric rollout start` can lead to any other version");
@@ -311,7 +311,7 @@ pub(super) fn finish(planner: &mut Planner<'_>, group: Option<&str>, allowed: &[
     let (plan, rollout) = sign_finished(planner, known, allowed)?;
     let doubt = match rollout.kind {
         Kind::Reboot { .. } => None,
-        Kind::Config { .. } if view.sight != ClusterView::Current => Some(
+        Kind::Config { .. } if view.cluster_view != ClusterView::Current => Some(
             "this computer reaches no other node, so it is unknown which machines are healthy".to_owned(),
         ),
         _ => finish_warning(&without_excused(view, known)),
@@ -372,7 +372,7 @@ fn sign_finished(
 /// Returns `known` without the skipped hardware that is no machine of the fabric any more.
 fn without_replaced(view: &View<'_>, known: &RolloutStatus) -> RolloutStatus {
     let mut known = known.clone();
-    if view.sight == ClusterView::Current {
+    if view.cluster_view == ClusterView::Current {
         let macs: HashSet<String> =
             view.machines.iter().filter_map(|machine| Some(machine.mac?.to_string())).collect();
         known

@@ -405,7 +405,7 @@ fn find_losses(planner: &Planner<'_>, options: &Options, next: &LoadedConfig) ->
     // With --parent the operator has reviewed the active configuration, so undoing its changes needs no warning.
     if let Some(parent) = &options.parent {
         ensure!(
-            planner.view.sight != ClusterView::CutOff,
+            planner.view.cluster_view != ClusterView::CutOff,
             Refused::cut_off("--parent cannot be checked", "")
         );
         losses::expect_parent(planner.view, parent)?;

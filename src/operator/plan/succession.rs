@@ -300,7 +300,7 @@ impl Succession {
 
 /// Whether it is known which machines have booted since they got a mark or a one-time boot.
 fn knows_boots(view: &View<'_>) -> bool {
-    matches!(view.sight, ClusterView::Current | ClusterView::NoMachines)
+    matches!(view.cluster_view, ClusterView::Current | ClusterView::NoMachines)
 }
 
 /// Returns the mark of the machine `name`, unless a boot may have ended it. `new_name` is its next name, if it gets one.

@@ -125,10 +125,10 @@ fn machines_that_have_left_need_no_address() {
 fn a_pool_is_too_small_also_for_machines_that_no_node_has_seen() {
     let mut bench = Bench::new("");
     bench.machines.clear();
-    bench.sight = ClusterView::NoNode;
+    bench.cluster_view = ClusterView::NoNode;
     let small_pool = listing("subnet.'10.77.0.0/22'.pools = '10.77.0.101-10.77.0.102'", EVERY);
     assert_eq!(harms(bench.set(&small_pool, &[])), [Harm::Unbootable]);
-    bench.sight = ClusterView::Current;
+    bench.cluster_view = ClusterView::Current;
     bench.set(&small_pool, &[]).unwrap();
     assert_eq!(bench.reported(), [(ObstacleKind::PoolTooSmall, 4)]);
 }
@@ -142,7 +142,7 @@ fn another_uuid_for_a_running_member_is_named() {
 #[test]
 fn only_machines_in_service_make_a_harm() {
     let off = |mark| Machine { mark, is_online: false, ..Machine::default() };
-    for (sight, seen, is_refused) in [
+    for (cluster_view, seen, is_refused) in [
         (ClusterView::Current, Some(off(None)), true),
         (ClusterView::Current, Some(off(Some(Kind::Off))), true),
         (ClusterView::Current, Some(off(Some(Kind::Repair))), false),
@@ -152,13 +152,13 @@ fn only_machines_in_service_make_a_harm() {
         (ClusterView::CutOff, None, true),
     ] {
         let mut bench = Bench::new(LISTED_ONLY);
-        bench.sight = sight;
+        bench.cluster_view = cluster_view;
         bench.machines.retain(|_| seen.is_some());
         for (machine, seen) in bench.machines.iter_mut().zip(seen.iter().cycle()) {
             machine.mark = seen.mark;
             machine.is_online = seen.is_online;
         }
-        assert_eq!(!harms(bench.set("", &[])).is_empty(), is_refused, "{sight:?} {seen:?}");
+        assert_eq!(!harms(bench.set("", &[])).is_empty(), is_refused, "{cluster_view:?} {seen:?}");
     }
 }
 
@@ -261,7 +261,7 @@ fn the_right_files_bring_back_a_build_that_has_lost_its_name() {
         bench.keep_one();
     }
     bench.set(&pinning, &[]).unwrap();
-    let lookup = model::builds::meant(&bench.fabric().heads, Head::CONFIG, "os", "2", Arch::X86_64);
+    let lookup = model::builds::look_up(&bench.fabric().heads, Head::CONFIG, "os", "2", Arch::X86_64);
     assert_eq!(lookup, build.map(model::builds::BuildLookup::Release));
 }
 

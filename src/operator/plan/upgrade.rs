@@ -207,7 +207,7 @@ fn check(view: &View<'_>, request: &Upgrade, switches: &[Switch], fleet: &Fleet<
         let silent = names(
             view.machines.iter().filter(|machine| machine.stage == Stage::Running && !machine.is_excused()),
         );
-        match view.sight {
+        match view.cluster_view {
             ClusterView::NoNode => bail!(Refused::NoNode(format!(
                 "no node runs on this computer, so no machine can try the new program first, and nothing was changed: run \
                  `bootfabric up`. {ALL_OFF}"

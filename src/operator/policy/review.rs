@@ -44,7 +44,7 @@ impl Policy {
             }
         }
 
-        let versions = builds::below(heads, "version/").map(|(known, ..)| &known.head);
+        let versions = builds::with_prefix(heads, "version/").map(|(known, ..)| &known.head);
         let images: Vec<&str> = versions.filter_map(image_of).collect();
         for image in self.images.iter().filter(|image| !images.contains(&image.as_str())) {
             let advice = advice(image, images.iter().copied(), "correct it, or build its first version");

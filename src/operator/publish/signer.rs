@@ -195,7 +195,7 @@ impl<'a> Signer<'a> {
         let mut all = Vec::new();
         for arch in arch::ALL {
             let name = Head::version(image, version, arch);
-            let lookup = earlier.and_then(|earlier| builds::meant(heads, earlier, image, version, arch));
+            let lookup = earlier.and_then(|earlier| builds::look_up(heads, earlier, image, version, arch));
             if let Some(BuildLookup::Release(_) | BuildLookup::NotReceived) = lookup {
                 all.extend(
                     earlier.and_then(|earlier| builds::named_by(heads, earlier, image, version, arch)),

@@ -13,7 +13,7 @@ use model::{builds, secure_boot, settings};
 use super::Retention;
 use super::served::first_release;
 use super::{Fabric, Published};
-use crate::store_plan::{ReleaseFacts, Role, Standing, StoreFacts, plan};
+use crate::store_plan::{ReleaseFacts, Role, SignatureState, StoreFacts, plan};
 
 /// Prefix of the store's own heads for releases: `release.ID` keeps the release ID and its blobs.
 const RELEASE_PREFIX: &str = "release.";
@@ -84,7 +84,7 @@ pub(super) fn clean(
     let signed: HashSet<ObjectId> = builds::releases(&fabric.heads).collect();
     let mut facts = StoreFacts::new(Role::Command, None);
     for id in releases {
-        let standing = if signed.contains(&id) { Standing::Signed } else { Standing::Unsigned };
+        let standing = if signed.contains(&id) { SignatureState::Signed } else { SignatureState::Unsigned };
         facts.releases.push(ReleaseFacts { id, is_used: in_use.contains(&id), standing, build: None });
     }
     remove_releases(fabric, &plan(&facts).deleted())

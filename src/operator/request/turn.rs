@@ -2,7 +2,7 @@
 
 use config::configuration::rules::BUILT_IN_DRAINS;
 use rollout::operator::Amount;
-use rollout::{Proof, Rollout, Rules, booted};
+use rollout::{HealthCriterion, Rollout, Rules, booted};
 
 /// The only built-in drain whose resume command an operator can replace. Its function `forget` then removes its mark.
 const SLURM: &str = BUILT_IN_DRAINS[0];
@@ -111,11 +111,11 @@ impl Commands {
     }
 
     /// Returns the rules that machines get in a rollout with this `proof`.
-    pub(crate) fn signed(self, proof: Proof, soak: u32) -> Rules {
+    pub(crate) fn signed(self, proof: HealthCriterion, soak: u32) -> Rules {
         let Self { drain, health, resume } = match proof {
-            Proof::Booted => self.expanded(&usual_health()),
+            HealthCriterion::Booted => self.expanded(&usual_health()),
             // Without a reboot, a unit that has failed earlier must not count.
-            Proof::Applied => self.expanded("true"),
+            HealthCriterion::Applied => self.expanded("true"),
         };
         Rules { drain, health, resume, soak }
     }

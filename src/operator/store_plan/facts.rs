@@ -19,7 +19,7 @@ pub struct StoreFacts {
     /// Who uses the store.
     pub role: Role,
     /// What the node runs; `None` until it knows that, and for a command.
-    pub own: Option<Own>,
+    pub own: Option<RunningRelease>,
     /// The root that this machine boots next.
     pub staged: Option<BlobId>,
     /// The releases to decide about, each once. On a disk, those in use determine which others are spare.
@@ -31,7 +31,7 @@ pub struct StoreFacts {
 impl StoreFacts {
     /// Returns facts without releases and roots.
     #[must_use]
-    pub fn new(role: Role, own: Option<Own>) -> Self {
+    pub fn new(role: Role, own: Option<RunningRelease>) -> Self {
         Self { role, own, staged: None, releases: Vec::new(), roots: Vec::new() }
     }
 
@@ -55,7 +55,7 @@ pub enum Role {
     /// A node keeps the store in memory.
     Memory,
     /// A machine keeps the store on a disk.
-    Disk(Room),
+    Disk(DiskSpace),
     /// The node on an operator's computer follows what other operators sign.
     Operator,
     /// An operator's command changes the store.
@@ -64,7 +64,7 @@ pub enum Role {
 
 /// The space on a machine's disk.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
-pub struct Room {
+pub struct DiskSpace {
     /// The bytes that the store may have.
     pub total: u64,
     /// The bytes that the store can still take.
@@ -77,7 +77,7 @@ pub struct Room {
     pub is_collected: bool,
 }
 
-impl Room {
+impl DiskSpace {
     /// Whether the store, with this number of `spare` releases, is near one of its limits.
     pub(super) fn is_short(self, spare: usize) -> bool {
         let needed = self.missing.saturating_add(self.total / FREE_PART);
@@ -87,7 +87,7 @@ impl Room {
 
 /// What a node runs.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct Own {
+pub struct RunningRelease {
     /// The release.
     pub release: ObjectId,
     /// The root of that release.
@@ -102,14 +102,14 @@ pub struct ReleaseFacts {
     /// Whether machines boot the release, or still download it.
     pub is_used: bool,
     /// What the signed heads say of the release.
-    pub standing: Standing,
+    pub standing: SignatureState,
     /// The release's place among the versions of its image. Without that, the release is never spare.
     pub build: Option<Build>,
 }
 
 /// What the signed heads say of a release.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Standing {
+pub enum SignatureState {
     /// A head names the release.
     Signed,
     /// No head names the release, and an operator has withdrawn the head of its version.

@@ -4,13 +4,13 @@ use proptest::prelude::*;
 use proptest::sample::select;
 
 use super::Amount::{Nothing, Part, Whole};
-use super::Standing::{Removed, Signed, Unsigned};
+use super::SignatureState::{Removed, Signed, Unsigned};
 use super::StoreDecision::{Delete, Fetch, Keep, Spare};
 use super::facts::{BLOB_THRESHOLD, MAX_SPARE};
 use super::*;
 
-const ROOMY: Room = Room { total: 100, available: 25, missing: 0, blobs: 0, is_collected: false };
-const FULL: Room = Room { available: 0, ..ROOMY };
+const ROOMY: DiskSpace = DiskSpace { total: 100, available: 25, missing: 0, blobs: 0, is_collected: false };
+const FULL: DiskSpace = DiskSpace { available: 0, ..ROOMY };
 
 fn id(number: u64) -> ObjectId {
     ObjectId(Hash::of(&number.to_le_bytes()))
@@ -20,12 +20,12 @@ fn blob(number: u64) -> BlobId {
     BlobId(id(number).0)
 }
 
-fn own(number: u64) -> Own {
-    Own { release: id(number), root: blob(number) }
+fn own(number: u64) -> RunningRelease {
+    RunningRelease { release: id(number), root: blob(number) }
 }
 
 /// Returns an unused release of the image `os`, whose generation is its number.
-fn release(number: u64, standing: Standing) -> ReleaseFacts {
+fn release(number: u64, standing: SignatureState) -> ReleaseFacts {
     let build = Build { image: "os".into(), arch: Arch::X86_64, generation: number };
     ReleaseFacts { id: id(number), is_used: false, standing, build: Some(build) }
 }
@@ -92,7 +92,7 @@ fn a_full_disk_deletes_removed_releases_and_then_the_oldest() {
 
 #[test]
 fn a_disk_collects_garbage_before_it_deletes_for_a_download() {
-    let mut facts = store(Role::Disk(Room { missing: 1, ..ROOMY }), [1, 2]);
+    let mut facts = store(Role::Disk(DiskSpace { missing: 1, ..ROOMY }), [1, 2]);
     assert_eq!(settle(&mut facts, 1), [vec![], vec![id(1)]]);
 }
 
@@ -100,7 +100,7 @@ fn a_disk_collects_garbage_before_it_deletes_for_a_download() {
 fn a_disk_limits_its_spare_releases_and_blobs() {
     let mut many = store(Role::Disk(ROOMY), 1..=MAX_SPARE as u64 + 1);
     assert_eq!(settle(&mut many, 0), [[id(1)]]);
-    let mut crowded = store(Role::Disk(Room { blobs: BLOB_THRESHOLD + 1, ..ROOMY }), [1, 2]);
+    let mut crowded = store(Role::Disk(DiskSpace { blobs: BLOB_THRESHOLD + 1, ..ROOMY }), [1, 2]);
     assert_eq!(settle(&mut crowded, 0), [[id(1)]]);
 }
 
@@ -178,7 +178,7 @@ prop_compose! {
         releases in (0..8).map(any_release).collect::<Vec<_>>(),
         roots in (0..8).map(any_root).collect::<Vec<_>>(),
     ) -> StoreFacts {
-        let disk = Role::Disk(Room { available, missing, ..ROOMY });
+        let disk = Role::Disk(DiskSpace { available, missing, ..ROOMY });
         let role = [Role::Memory, disk, Role::Operator, Role::Command][role];
         StoreFacts { role, own: runs.map(own), staged: staged.map(blob), releases, roots }
     }

@@ -6,8 +6,8 @@ use std::time::Duration;
 
 use super::waves::System;
 use super::world::{Defect, Quality, Subject, VERSIONS, World, mac, trace};
-use crate::upgrade::{Failure, Memory, Next, Observation, Outcome, Reboot, Task, Upgrade};
-use crate::{Knowledge, Mac, Progress, Report, Reports, RestartBy, Rollout, State, Step};
+use crate::upgrade::{Failure, Next, Observation, Outcome, PersistedState, Reboot, Task, Upgrade};
+use crate::{FabricState, Mac, Progress, Report, Reports, RestartBy, Rollout, State, Step};
 
 /// Longest time that a health check takes, in seconds.
 pub(super) const CHECK_SECONDS: u64 = 2;
@@ -93,7 +93,7 @@ struct Kernel {
     /// How many of the operator's statements were known. The machine waits for as many.
     epoch: usize,
     /// The memory that a kexec carries.
-    carried: Option<Memory>,
+    carried: Option<PersistedState>,
 }
 
 pub(super) struct Machine {
@@ -123,7 +123,7 @@ pub(super) struct Machine {
 impl Machine {
     pub(super) fn new() -> Self {
         Self {
-            power: Power::Up(Node::start(Memory::default(), Duration::ZERO)),
+            power: Power::Up(Node::start(PersistedState::default(), Duration::ZERO)),
             runs: VERSIONS[0].to_owned(),
             system: System::booted_with(VERSIONS[0]),
             booted: Duration::ZERO,
@@ -170,7 +170,7 @@ impl Node {
         }
     }
 
-    fn start(memory: Memory, now: Duration) -> Box<Self> {
+    fn start(memory: PersistedState, now: Duration) -> Box<Self> {
         Box::new(Self {
             upgrade: Upgrade::new(memory, now),
             next: Next::Idle,
@@ -196,7 +196,7 @@ impl World {
         let has_ended = ended.is_some();
         let Some(Machine { power: Power::Up(node), runs, .. }) = self.machines.get_mut(me) else { return };
         let Some(rollout) = self.signed[..view.signed].last() else { return };
-        let known = Knowledge { rollouts: &[rollout], reports: &view.reports(), online: &view.online() };
+        let known = FabricState { rollouts: &[rollout], reports: &view.reports(), online: &view.online() };
         let seen = Observation {
             mac: mac(me),
             runs: if self.subject == Subject::Image { runs } else { "a configuration" },
@@ -233,7 +233,7 @@ impl World {
         }
     }
 
-    fn publish(&mut self, me: usize, memory: &Memory) {
+    fn publish(&mut self, me: usize, memory: &PersistedState) {
         let known = self.views[me].records[me];
         let has_failure = !memory.why.is_empty();
         let written = &mut self.machines[me].written;
@@ -474,7 +474,7 @@ impl World {
                     self.note_lost_step(me, me);
                 }
                 let candidate = self.known_by(me).and_then(|rollout| rollout.candidate_at_boot(known.step));
-                Memory::after_boot(known.step, String::new(), None).with_candidate(candidate)
+                PersistedState::after_boot(known.step, String::new(), None).with_candidate(candidate)
             }
         };
         if self.subject == Subject::Configuration {

@@ -6,7 +6,7 @@ use super::machine::{Power, View};
 use super::world::{Subject, VERSIONS, World, mac, trace};
 use crate::operator::{Amount, Participant, RolloutChange, Situation, finish_warning};
 use crate::status::{Details, RolloutStatus};
-use crate::{Knowledge, Limit, Mac, Progress, RestartBy, Rollout, Rules, Scope};
+use crate::{FabricState, Limit, Mac, Progress, RestartBy, Rollout, Rules, Scope};
 
 impl World {
     pub(super) fn command(&mut self) {
@@ -34,7 +34,7 @@ impl World {
     /// Returns what `rollout status` shows on a node with this view.
     pub(super) fn status(&self, view: &View) -> Option<RolloutStatus> {
         let rollout = self.signed.last()?;
-        let known = Knowledge { rollouts: &[rollout], reports: &view.reports(), online: &view.online() };
+        let known = FabricState { rollouts: &[rollout], reports: &view.reports(), online: &view.online() };
         let details = |mac: &[u8; 6]| {
             let why = if view.records[usize::from(mac[5])].has_failure { "a failure" } else { "" };
             Details { why: why.to_owned(), ..Details::default() }

@@ -7,7 +7,7 @@
 //!           failed → returned             with the active configuration, and a reboot if that needs one
 //! ```
 //!
-//! The machine records the settings that it wants in its [`Memory`]. The driver applies them, and reports the result.
+//! The machine records the settings that it wants in its [`PersistedState`]. The driver applies them, and reports the result.
 
 #[cfg(test)]
 mod tests;
@@ -16,7 +16,9 @@ use std::ops::ControlFlow::{Break, Continue};
 
 use serde::{Deserialize, Serialize};
 
-use super::{Applied, Flow, Memory, NOT_APPLIED, Next, Observation, TrialState, Upgrade, turn_timeout};
+use super::{
+    Applied, Flow, NOT_APPLIED, Next, Observation, PersistedState, TrialState, Upgrade, turn_timeout,
+};
 use crate::{Candidate, Progress, Rollout, State, Waves};
 
 /// The failure reason of a machine that has undone the change by itself.
@@ -51,7 +53,7 @@ impl Applied {
     }
 }
 
-impl Memory {
+impl PersistedState {
     /// Returns what the machine applies in place of the active settings.
     #[must_use]
     pub fn candidate(&self) -> Option<Candidate> {

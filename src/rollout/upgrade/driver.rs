@@ -56,7 +56,7 @@ pub enum TrialState {
     Undone,
 }
 
-/// A root in a machine's memory, which no node has that [stays up longer](crate::Knowledge::stays_longer).
+/// A root in a machine's memory, which no node has that [stays up longer](crate::FabricState::stays_longer).
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct LastCopy {
     /// Name and version of its image.
@@ -75,7 +75,7 @@ pub enum Task {
     Announce(Step),
     /// Runs the drain command.
     Drain,
-    /// Loads the kernel of this version for kexec, with [the memory](super::Memory::after_kexec) for the next boot.
+    /// Loads the kernel of this version for kexec, with [the memory](super::PersistedState::after_kexec) for the next boot.
     Load(String),
     /// Loads the kernel that the machine would boot anyway, with the arguments of its present configuration.
     LoadConfigured,

@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 use super::*;
 use crate::baseline::part;
 use crate::plan::example;
-use crate::{Knowledge, Part, ProgramStage, Reports};
+use crate::{FabricState, Part, ProgramStage, Reports};
 
 const TIMEOUT: Duration = Duration::from_secs(600);
 
@@ -25,7 +25,7 @@ struct Machine {
 
 impl Machine {
     fn new(soak: u32) -> Self {
-        let upgrade = Upgrade::new(Memory::default(), Duration::ZERO);
+        let upgrade = Upgrade::new(PersistedState::default(), Duration::ZERO);
         Self {
             rollout: Rollout { soak, ..example(1) },
             upgrade,
@@ -41,7 +41,7 @@ impl Machine {
     fn sees(&mut self, broken: Option<&[Part]>) -> State {
         let mac = self.rollout.machines[0];
         let online = BTreeSet::from([mac]);
-        let known = Knowledge { rollouts: &[&self.rollout], reports: &Reports::new(), online: &online };
+        let known = FabricState { rollouts: &[&self.rollout], reports: &Reports::new(), online: &online };
         let seen = Observation {
             mac,
             runs: self.runs,
@@ -148,7 +148,7 @@ fn without_a_baseline_only_the_checks_decide() {
     let mut machine = Machine::new(0);
     // As 0.2.0 passes it on.
     let step = Step { rollout: 7, state: State::Starting, ..Step::default() };
-    machine.upgrade = Upgrade::new(Memory::after_boot(step, String::new(), None), Duration::ZERO);
+    machine.upgrade = Upgrade::new(PersistedState::after_boot(step, String::new(), None), Duration::ZERO);
     machine.runs = "7";
     assert_eq!(machine.sees(Some(&[part("mount /data", true)])), State::Healthy);
 }

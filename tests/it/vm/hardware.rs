@@ -29,7 +29,7 @@ fn the_inventory_agrees_with_the_arguments_of_qemu() -> anyhow::Result<()> {
         File::create(&path)?.set_len(mib << 20)?;
         disks = disks.disk(bus, &path, serial);
     }
-    let spec = origin.direct("a", 9, "")?.memory_mib(768).cpus(2).cards(2).uuid(UUID);
+    let spec = origin.direct("a", 9, "")?.memory_mib(768).cpus(2).nics(2).uuid(UUID);
     let machine = cluster.lab().machine_with(&spec, &disks, cluster.switch())?;
     let machine = MachineNode { name: machine.name().to_owned(), machine };
     machine.booted(cluster.root())?;

@@ -21,7 +21,7 @@ pub struct BlobReport {
 
 /// How much of a blob a neighbour holds, by its own account.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct Holding {
+pub struct PeerHolding {
     /// The neighbour.
     pub peer: NodeId,
     /// The number of chunks that the neighbour holds.
@@ -33,10 +33,10 @@ pub struct Holding {
 impl Core {
     /// Returns what the neighbours hold of a blob. They say that only while this node fetches or shares it.
     #[must_use]
-    pub fn holdings(&self, id: &BlobId) -> Vec<Holding> {
+    pub fn holdings(&self, id: &BlobId) -> Vec<PeerHolding> {
         let views = self.blobs.get(id).into_iter().flat_map(|blob| &blob.views);
         let holding = |(neighbour, view): (_, &View)| {
-            Some(Holding {
+            Some(PeerHolding {
                 peer: self.peers.get(neighbour)?.key,
                 chunks: view.have.count(),
                 fetches: view.fetching(),

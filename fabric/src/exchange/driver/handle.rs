@@ -12,7 +12,7 @@ use super::task::{Command, KnownBlob};
 use super::{Events, Report};
 use crate::bitfield::Bitfield;
 use crate::content::BlobIndex;
-use crate::exchange::core::{Holding, PeerHint, Priority, ShareReport};
+use crate::exchange::core::{PeerHint, PeerHolding, Priority, ShareReport};
 use crate::exchange::event::ExchangeEvent;
 use crate::exchange::message::Message;
 use crate::exchange::source::ChunkSource;
@@ -94,7 +94,7 @@ impl ExchangeHandle {
     }
 
     /// Returns what the neighbours hold of a blob that is being fetched.
-    pub async fn holdings(&self, blob: BlobId) -> Vec<Holding> {
+    pub async fn holdings(&self, blob: BlobId) -> Vec<PeerHolding> {
         let (reply, holdings) = oneshot::channel();
         self.command(Command::Holdings(blob, reply)).await;
         holdings.await.unwrap_or_default()

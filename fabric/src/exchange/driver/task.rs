@@ -16,7 +16,9 @@ use super::transfer::{Transfer, TransferResult};
 use super::{Events, Messenger, Report, SharedBlob};
 use crate::bitfield::{Bitfield, Run};
 use crate::exchange::core::grid::Grid;
-use crate::exchange::core::{Core, Failure, Holding, Output, PeerHint, Priority, RequestId, Review, Time};
+use crate::exchange::core::{
+    Core, Failure, Output, PeerHint, PeerHolding, Priority, RequestId, Review, Time,
+};
 use crate::exchange::event::ExchangeEvent;
 use crate::exchange::message::Message;
 use crate::exchange::source::ChunkSource;
@@ -37,7 +39,7 @@ pub(super) enum Command {
     First(BlobId, Run),
     Early(BlobId, Bitfield),
     Imported(BlobId, Run),
-    Holdings(BlobId, oneshot::Sender<Vec<Holding>>),
+    Holdings(BlobId, oneshot::Sender<Vec<PeerHolding>>),
     Seed(KnownBlob),
     Forget(BlobId),
     Share(BlobId, u8),

@@ -36,7 +36,7 @@ fn policy(authority: Authority) -> Policy {
 
 impl Bench {
     fn running() -> Self {
-        let mut client = Client::running(IDENTITY, 0, OWN, Holding::default());
+        let mut client = Client::running(IDENTITY, 0, OWN, ClientLease::default());
         client.allow_move();
         Self { client, now: Duration::ZERO }
     }
@@ -104,7 +104,7 @@ impl Bench {
     }
 
     fn terms(&self) -> &Terms {
-        &self.client.holding().lease.as_ref().unwrap().terms
+        &self.client.client_lease().lease.as_ref().unwrap().terms
     }
 }
 
@@ -181,7 +181,7 @@ fn the_address_stays_while_the_server_is_away_and_is_leased_again_when_it_return
         packets += 1;
     }
     assert!(packets < 24 * 60, "{packets}");
-    assert!(!bench.client.holding().is_withdrawn);
+    assert!(!bench.client.client_lease().is_withdrawn);
     bench.until(Sent::Discover);
     bench.answer(MessageType::Offer, NODE, OTHER);
     bench.answer(MessageType::Offer, SITE, OWN);
@@ -197,7 +197,7 @@ fn after_a_refusal_of_the_site_it_gives_up_the_address_and_takes_another() {
     let refused_at = bench.now;
     bench.refuse(SITE);
     assert_eq!((bench.next(), bench.now), (Sent::Discover, refused_at + REFUSAL_WAIT + WITHDRAWAL_WAIT));
-    assert!(bench.client.holding().is_withdrawn);
+    assert!(bench.client.client_lease().is_withdrawn);
     assert_eq!(bench.next(), Sent::Discover);
 
     bench.answer(MessageType::Offer, SITE, OTHER);
@@ -211,7 +211,7 @@ fn after_a_refusal_of_the_site_it_gives_up_the_address_and_takes_another() {
     bench.answer(MessageType::Offer, SITE, OTHER);
     bench.next();
     assert!(bench.answer(MessageType::Ack, SITE, OTHER));
-    assert_eq!((bench.terms().address, bench.client.holding().is_withdrawn), (OTHER, false));
+    assert_eq!((bench.terms().address, bench.client.client_lease().is_withdrawn), (OTHER, false));
 }
 
 #[test]
@@ -233,12 +233,12 @@ fn only_a_site_moves_a_machine_and_only_one_that_it_has_leased_to() {
                 _ => bench.refuse(server),
             }
         }
-        let holding = bench.client.holding();
-        assert_eq!((holding.refused_by, holding.is_withdrawn), (Some(server), false));
+        let client_lease = bench.client.client_lease();
+        assert_eq!((client_lease.refused_by, client_lease.is_withdrawn), (Some(server), false));
         assert!(bench.now > Duration::from_mins(80), "it floods the link");
         bench.until(Sent::Confirm);
         assert!(bench.answer(MessageType::Ack, server, OWN));
-        assert_eq!(bench.client.holding().refused_by, None);
+        assert_eq!(bench.client.client_lease().refused_by, None);
     }
 }
 
@@ -252,7 +252,7 @@ fn after_a_link_has_dropped_it_confirms_and_an_ack_overrules_a_refusal() {
     assert_eq!(bench.next(), Sent::Confirm, "its lease is valid");
     bench.refuse(ROGUE);
     assert!(bench.answer(MessageType::Ack, SITE, OWN));
-    assert_eq!((bench.next(), bench.client.holding().refused_by), (Sent::Renew, None));
+    assert_eq!((bench.next(), bench.client.client_lease().refused_by), (Sent::Renew, None));
 }
 
 #[test]
@@ -269,7 +269,7 @@ fn a_server_that_offers_another_address_is_asked_for_the_present_one_first() {
     bench.answer(MessageType::Offer, SITE, OTHER);
     bench.next();
     bench.refuse(SITE);
-    assert_eq!((bench.next(), bench.client.holding().is_withdrawn), (Sent::Discover, true));
+    assert_eq!((bench.next(), bench.client.client_lease().is_withdrawn), (Sent::Discover, true));
 }
 
 #[test]
@@ -291,20 +291,21 @@ fn a_stranger_ends_a_valid_lease_only_on_a_link_where_its_server_stays_silent() 
     while bench.next() != Sent::Discover {
         bench.refuse(ROGUE);
     }
-    assert_eq!((bench.now.as_secs(), bench.client.holding().is_withdrawn), (LEASE, false));
+    assert_eq!((bench.now.as_secs(), bench.client.client_lease().is_withdrawn), (LEASE, false));
     let mut bench = Bench::leased_by(SITE);
     bench.client.link_returned();
     while bench.next() == Sent::Confirm {
         bench.refuse(ROGUE);
     }
-    assert!(bench.client.holding().is_withdrawn);
+    assert!(bench.client.client_lease().is_withdrawn);
     assert!((25..60).contains(&bench.now.as_secs()), "{:?}", bench.now);
 }
 
 #[test]
 fn a_successor_continues_with_the_times_of_the_lease() {
-    let holding = Bench::leased_by(SITE).client.holding().clone();
-    let mut next = Bench { client: Client::running(IDENTITY, 9, OWN, holding), now: Duration::from_secs(9) };
+    let client_lease = Bench::leased_by(SITE).client.client_lease().clone();
+    let mut next =
+        Bench { client: Client::running(IDENTITY, 9, OWN, client_lease), now: Duration::from_secs(9) };
     assert_eq!((next.next(), next.now.as_secs()), (Sent::Renew, LEASE / 2));
 }
 
@@ -321,17 +322,17 @@ fn a_site_changes_the_router_of_a_running_machine_and_a_node_does_not() {
 #[test]
 fn a_loaders_address_is_given_up_if_the_site_refuses_it() {
     let mut bench =
-        Bench { client: Client::running(IDENTITY, 0, OWN, Holding::default()), now: Duration::ZERO };
+        Bench { client: Client::running(IDENTITY, 0, OWN, ClientLease::default()), now: Duration::ZERO };
     bench.client.set_policy(policy(Authority::Site));
     // The first stage cannot move.
     while bench.now.as_secs() < 100 {
         bench.next();
         bench.refuse(SITE);
     }
-    assert!(!bench.client.holding().is_withdrawn);
+    assert!(!bench.client.client_lease().is_withdrawn);
     let began = bench.now;
     bench.client.allow_move();
-    while !bench.client.holding().is_withdrawn {
+    while !bench.client.client_lease().is_withdrawn {
         match bench.next() {
             Sent::Discover => _ = bench.answer(MessageType::Offer, SITE, OTHER),
             _ => bench.refuse(SITE),
@@ -358,7 +359,7 @@ fn a_home_router_does_not_move_a_machine_that_waits_for_the_site() {
             other => panic!("{other:?}"),
         }
     }
-    assert!(!bench.client.holding().is_withdrawn);
+    assert!(!bench.client.client_lease().is_withdrawn);
 }
 
 #[test]
@@ -367,7 +368,7 @@ fn a_site_that_does_not_know_the_machine_yet_takes_its_address_only_if_it_does_n
         let mut bench = guest();
         assert_eq!(bench.next(), Sent::Confirm);
         bench.refuse(SITE);
-        assert_eq!((bench.next(), bench.client.holding().is_withdrawn), (Sent::Discover, false));
+        assert_eq!((bench.next(), bench.client.client_lease().is_withdrawn), (Sent::Discover, false));
         if offers {
             bench.answer(MessageType::Offer, SITE, OWN);
             assert_eq!(bench.next(), Sent::Select);
@@ -377,7 +378,7 @@ fn a_site_that_does_not_know_the_machine_yet_takes_its_address_only_if_it_does_n
             bench.refuse(SITE);
         }
         bench.next();
-        assert_eq!(bench.client.holding().is_withdrawn, !offers);
+        assert_eq!(bench.client.client_lease().is_withdrawn, !offers);
     }
 }
 

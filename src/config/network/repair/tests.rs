@@ -5,8 +5,8 @@ use crate::configuration::modes::InfinibandMode;
 use crate::network::links::Rule;
 use crate::network::resolve::resolve;
 
-fn base() -> Base {
-    Base {
+fn base() -> BootNetwork {
+    BootNetwork {
         mtu: None,
         families: model::families::Families::Ipv4,
         vlan: None,
@@ -28,7 +28,7 @@ fn applied(text: &str) -> (Links, Observed) {
     for (name, link) in &links {
         let of_subnet = |address: &IpNet| Route { to: address.trunc(), via: None, table: None, metric: None };
         observed.rules.extend(link.rules.iter().cloned());
-        observed.interfaces.push(Seen {
+        observed.interfaces.push(ObservedInterface {
             index: index_of(name),
             name: name.clone(),
             nic: (link.kind == Kind::Port).then(|| format!("card of {name}")),
@@ -46,7 +46,7 @@ fn applied(text: &str) -> (Links, Observed) {
     (links, observed)
 }
 
-fn seen<'a>(observed: &'a mut Observed, name: &str) -> &'a mut Seen {
+fn seen<'a>(observed: &'a mut Observed, name: &str) -> &'a mut ObservedInterface {
     observed.interfaces.iter_mut().find(|seen| seen.name == name).unwrap()
 }
 
@@ -114,7 +114,11 @@ fn undo(links: &Links, observed: &mut Observed, mut is_chosen: impl FnMut() -> b
 
 /// Adds what Kubernetes would.
 fn add_unmanaged(observed: &mut Observed) {
-    observed.interfaces.push(Seen { index: 99, name: "cni0".into(), ..Seen::default() });
+    observed.interfaces.push(ObservedInterface {
+        index: 99,
+        name: "cni0".into(),
+        ..ObservedInterface::default()
+    });
     observed.rules.insert(Rule { from: [10, 244, 0, 1].into(), table: 7 });
     for seen in &mut observed.interfaces {
         seen.addresses.insert("10.96.0.1/32".parse().unwrap());
@@ -165,12 +169,17 @@ fn a_card_that_returns_gets_its_name_its_settings_and_what_was_on_it() {
     let NetworkRepair { steps, problems } = compare(&links, &observed);
     assert_eq!((steps.len(), problems.len(), problems[0].0.as_str()), (0, 1, "ib0"));
 
-    let unrelated = Seen { name: "ib0".into(), nic: Some("another".into()), ..Seen::default() };
+    let unrelated =
+        ObservedInterface { name: "ib0".into(), nic: Some("another".into()), ..ObservedInterface::default() };
     let with_unrelated =
         Observed { interfaces: [observed.interfaces.clone(), vec![unrelated]].concat(), ..observed.clone() };
     assert_eq!(compare(&links, &with_unrelated).steps, []);
 
-    observed.interfaces.push(Seen { name: "ib7".into(), nic: links["ib0"].nic.clone(), ..Seen::default() });
+    observed.interfaces.push(ObservedInterface {
+        name: "ib7".into(),
+        nic: links["ib0"].nic.clone(),
+        ..ObservedInterface::default()
+    });
     let expected = [
         Step::Rename { from: "ib7".into(), to: "ib0".into() },
         Step::Up("ib0".into()),
@@ -215,11 +224,11 @@ fn an_address_that_has_moved_to_a_bridge_leaves_the_port_with_its_routes() {
     seen(&mut observed, "eth0").master = Some(99);
     assert_eq!(compare(&links, &observed), NetworkRepair::default(), "the other program is not done");
 
-    observed.interfaces.push(Seen {
+    observed.interfaces.push(ObservedInterface {
         index: 99,
         name: "br0".into(),
         addresses: [address].into(),
-        ..Seen::default()
+        ..ObservedInterface::default()
     });
     let default = Route::default_via(base().gateway.unwrap().into());
     let steps = vec![Step::RemoveAddress("eth0".into(), address), Step::AddRoute("br0".into(), default)];

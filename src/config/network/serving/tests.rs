@@ -8,9 +8,9 @@ fn net(text: &str) -> IpNet {
 }
 
 /// Returns a NIC that works, with the routes of its addresses.
-fn interface(index: u32, name: &str, addresses: &[&str]) -> Seen {
+fn interface(index: u32, name: &str, addresses: &[&str]) -> ObservedInterface {
     let route = |address: &&str| Route { to: net(address).trunc(), via: None, table: None, metric: None };
-    Seen {
+    ObservedInterface {
         index,
         name: name.into(),
         nic: Some(format!("NIC {index}")),
@@ -18,11 +18,11 @@ fn interface(index: u32, name: &str, addresses: &[&str]) -> Seen {
         has_link: true,
         addresses: addresses.iter().copied().map(net).collect(),
         routes: addresses.iter().map(route).collect(),
-        ..Seen::default()
+        ..ObservedInterface::default()
     }
 }
 
-fn kernel(interfaces: &[Seen]) -> Observed {
+fn kernel(interfaces: &[ObservedInterface]) -> Observed {
     Observed { interfaces: interfaces.to_vec(), ..Observed::default() }
 }
 
@@ -37,7 +37,7 @@ fn needs(is_added: bool) -> Needs {
 }
 
 /// Returns the name of the interface to serve on, the steps and the problem.
-fn result(is_added: bool, interfaces: &[Seen]) -> (String, Vec<Step>, Option<Problem>) {
+fn result(is_added: bool, interfaces: &[ObservedInterface]) -> (String, Vec<Step>, Option<Problem>) {
     let observed = kernel(interfaces);
     let Comparison { interface, steps, problem } = compare(&needs(is_added), &observed, &[]);
     (interface.map_or_default(|seen| seen.name.clone()), steps, problem)
@@ -51,14 +51,14 @@ fn only_an_address_that_the_node_has_added_is_restored() {
     let bare = [interface(1, "eth1", &[])];
     assert_eq!(result(true, &bare).1, [Step::AddAddress("eth1".into(), net(OWN))]);
     assert_eq!(result(false, &bare), ("eth1".into(), vec![], Some(Problem::NoAddress(net(OWN)))));
-    let unrouted = [Seen { routes: Vec::new(), ..interface(1, "eth1", &[OWN]) }];
+    let unrouted = [ObservedInterface { routes: Vec::new(), ..interface(1, "eth1", &[OWN]) }];
     assert_eq!(result(true, &unrouted).1, [Step::AddSubnetRoute("eth1".into(), OWN.parse().unwrap())]);
     assert_eq!(result(false, &unrouted).1, []);
 }
 
 #[test]
 fn an_interface_that_a_person_has_set_down_stays_down() {
-    let down = |index| [Seen { is_up: false, has_link: false, ..interface(index, "eth1", &[]) }];
+    let down = |index| [ObservedInterface { is_up: false, has_link: false, ..interface(index, "eth1", &[]) }];
     assert_eq!(result(true, &down(1)), ("eth1".into(), vec![], Some(Problem::Down)));
     assert_eq!(
         result(true, &down(7)).1,
@@ -73,7 +73,7 @@ fn the_node_follows_its_nic_and_its_address_but_takes_no_other_interface() {
     assert_eq!(result(true, std::slice::from_ref(&other)), (String::new(), vec![], Some(Problem::Gone)));
     assert_eq!(result(true, &[other, interface(1, "usb0", &[])]).0, "usb0");
 
-    let port = Seen { master: Some(3), ..interface(1, "eth1", &[]) };
+    let port = ObservedInterface { master: Some(3), ..interface(1, "eth1", &[]) };
     assert_eq!(result(false, &[port.clone(), interface(3, "br0", &[OWN])]), ("br0".into(), vec![], None));
     let flushed = kernel(&[port, interface(3, "br0", &[])]);
     let followed = Needs { last_index: Some(3), ..needs(true) };
@@ -87,7 +87,8 @@ fn the_node_follows_its_nic_and_its_address_but_takes_no_other_interface() {
 #[test]
 fn an_added_address_that_does_harm_is_withdrawn() {
     let withdrawal = vec![Step::RemoveAddress("eth1".into(), net(OWN))];
-    let port = [Seen { master: Some(3), ..interface(1, "eth1", &[OWN]) }, interface(3, "br0", &[])];
+    let port =
+        [ObservedInterface { master: Some(3), ..interface(1, "eth1", &[OWN]) }, interface(3, "br0", &[])];
     let of_bridge = Some(Problem::Port { master: "br0".into() });
     assert_eq!(result(true, &port), ("eth1".into(), withdrawal.clone(), of_bridge.clone()));
     assert_eq!(result(false, &port), ("eth1".into(), vec![], of_bridge));
@@ -97,7 +98,10 @@ fn an_added_address_that_does_harm_is_withdrawn() {
     let overlap = Some(Problem::Overlap { other: "eth0".into(), network: net("10.77.0.0/16") });
     assert_eq!(result(true, &both), ("eth1".into(), withdrawal, overlap));
     assert_eq!(result(false, &both).2, None, "the operator has chosen that");
-    assert_eq!(result(true, &[interface(1, "eth1", &[OWN]), Seen { has_link: false, ..site }]).2, None);
+    assert_eq!(
+        result(true, &[interface(1, "eth1", &[OWN]), ObservedInterface { has_link: false, ..site }]).2,
+        None
+    );
 }
 
 #[test]
@@ -137,6 +141,7 @@ fn a_lost_address_is_replaced_by_one_that_machines_reach() {
 
 #[test]
 fn an_interface_in_a_vrf_is_no_port() {
-    let both = [Seen { vrf: Some(3), ..interface(1, "eth1", &[OWN]) }, interface(3, "blue", &[])];
+    let both =
+        [ObservedInterface { vrf: Some(3), ..interface(1, "eth1", &[OWN]) }, interface(3, "blue", &[])];
     assert_eq!(result(false, &both), ("eth1".into(), vec![], Some(Problem::Vrf { name: "blue".into() })));
 }

@@ -2,7 +2,7 @@
 
 use std::process::Command;
 
-use config::network::Base;
+use config::network::BootNetwork;
 use config::network::resolve::resolve;
 use model::families::Families;
 use proptest::prelude::*;
@@ -48,7 +48,7 @@ fn configure(rails: &[String]) -> State {
         let fields = fields.replace('N', &number.to_string());
         text += &format!("rail{number} = {{ports = 'eth{number}', rename = true, mtu = 9000, {fields}}}\n");
     }
-    let base = Base {
+    let base = BootNetwork {
         families: Families::Ipv4,
         port: "eth0".into(),
         mac: linux::mac::Mac([2, 0, 0, 0, 0, 0]),

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use fabric::exchange::Holding;
+use fabric::exchange::PeerHolding;
 use fabric::id::NodeId;
 use fabric::swarm::MemberInfo;
 
@@ -25,7 +25,7 @@ pub(super) struct RootAvailability<'a> {
     pub(super) rack: &'a str,
     pub(super) copies: Copies<'a>,
     pub(super) chunks: u32,
-    pub(super) holdings: &'a [Holding],
+    pub(super) holdings: &'a [PeerHolding],
 }
 
 /// What a node has of the root, best first.
@@ -83,7 +83,7 @@ mod tests {
     use std::sync::LazyLock;
 
     use fabric::id::{Hash, ObjectId};
-    use fabric::swarm::{Keeping, OwnRoot};
+    use fabric::swarm::{OwnRoot, RetentionInfo};
 
     use super::*;
     use crate::transfer::copies::tests::root;
@@ -101,18 +101,18 @@ mod tests {
         let node = id(number);
         let release = runs.then(|| ObjectId(Hash::of(b"release")));
         let info = MemberInfo::new(number.to_string(), [10, 77, 0, number].into());
-        let keeping =
-            (runs && spare_mib > 0).then_some(Keeping { own_root: OwnRoot::Whole, ..Keeping::default() });
+        let keeping = (runs && spare_mib > 0)
+            .then_some(RetentionInfo { own_root: OwnRoot::Whole, ..RetentionInfo::default() });
         MemberInfo { node, release, spare_mib, keeping, http_port: 80, rack: rack.to_owned(), ..info }
     }
 
-    fn supply<'a>(me: u8, nodes: &'a [MemberInfo], holdings: &'a [Holding]) -> RootAvailability<'a> {
+    fn supply<'a>(me: u8, nodes: &'a [MemberInfo], holdings: &'a [PeerHolding]) -> RootAvailability<'a> {
         let copies = Copies { root: &ROOT, nodes, reports: &REPORTS };
         RootAvailability { me: id(me), rack: "a", copies, chunks: 100, holdings }
     }
 
-    fn holding(number: u8, chunks: u32) -> Holding {
-        Holding { peer: id(number), chunks, fetches: chunks < 100 }
+    fn holding(number: u8, chunks: u32) -> PeerHolding {
+        PeerHolding { peer: id(number), chunks, fetches: chunks < 100 }
     }
 
     #[test]

@@ -5,7 +5,7 @@ use std::net::Ipv4Addr;
 use config::configuration::Configuration;
 use pxe::dhcp::Authority;
 use pxe::dhcp::find_server::ServerOffer;
-use pxe::dhcp::host::{Holding, Policy};
+use pxe::dhcp::host::{ClientLease, Policy};
 
 /// What the decision depends on.
 pub(super) struct Situation<'a> {
@@ -16,7 +16,7 @@ pub(super) struct Situation<'a> {
     /// The machine's host name if the configuration does not list the machine.
     pub(super) provisional_name: &'a str,
     pub(super) address: Ipv4Addr,
-    pub(super) holding: &'a Holding,
+    pub(super) client_lease: &'a ClientLease,
     /// The offer of the server that the machine's node has yielded to.
     pub(super) offer: Option<ServerOffer>,
 }
@@ -28,7 +28,7 @@ impl Situation<'_> {
         let Some(subnet) = configuration.subnet_of(self.address) else {
             // Only the site can have given this address, unless the configuration has dropped the subnet.
             let authority =
-                if self.holding.node_lease().is_some() { Authority::Auto } else { Authority::Site };
+                if self.client_lease.node_lease().is_some() { Authority::Auto } else { Authority::Site };
             return Policy { authority, name, ..Policy::default() };
         };
         // A home router offers addresses of another network, and must not move the machines there.
@@ -63,7 +63,7 @@ mod tests {
             listed_as: None,
             provisional_name: "n1",
             address: address.into(),
-            holding: &Holding::default(),
+            client_lease: &ClientLease::default(),
             offer: offered
                 .map(|offered| ServerOffer { server: [192, 0, 2, 1].into(), address: offered.into() }),
         };

@@ -9,7 +9,7 @@ use std::ops::RangeFrom;
 use config::network::fault::{Blocked, Manager};
 use model::ports::{Ports, TFTP};
 use pxe::bind::Transport;
-use pxe::firewall::{self, Fate, Probe};
+use pxe::firewall::{self, Probe, Verdict};
 use pxe::tftp::TftpCounters;
 
 pub(super) use self::manager::has_rules;
@@ -107,7 +107,7 @@ impl Traffic {
         let any_port = fastrand::u16(ANY_PORTS);
         let requests = self.requests(any_port);
         let fates = firewall::test(&self.interface, &requests)?;
-        let ports = |transport: Transport, meant: &[Fate]| {
+        let ports = |transport: Transport, meant: &[Verdict]| {
             let mut ports = Vec::new();
             for (probe, fate) in requests.iter().zip(&fates) {
                 if probe.transport == transport && meant.contains(fate) {
@@ -116,16 +116,16 @@ impl Traffic {
             }
             ports
         };
-        let tcp = ports(Transport::Tcp, &[Fate::DroppedIncoming]);
-        let udp = ports(Transport::Udp, &[Fate::DroppedIncoming]);
+        let tcp = ports(Transport::Tcp, &[Verdict::DroppedIncoming]);
+        let udp = ports(Transport::Udp, &[Verdict::DroppedIncoming]);
         let replies =
-            firewall::test(&self.interface, &self.replies(any_port))?.contains(&Fate::DroppedOutgoing);
+            firewall::test(&self.interface, &self.replies(any_port))?.contains(&Verdict::DroppedOutgoing);
         // Chunks take the swarm's own streams if their port is closed.
         let stops_boots = replies
             || tcp.iter().any(|port| Some(*port) != self.ports.bulk)
             || udp.iter().any(|port| *port != BOOT_SERVER || self.needs_boot_server);
         let blocked = Blocked { tcp, udp, replies, manager: Manager::Unknown };
-        let dropped = |transport| ports(transport, &[Fate::DroppedIncoming, Fate::DroppedOutgoing]);
+        let dropped = |transport| ports(transport, &[Verdict::DroppedIncoming, Verdict::DroppedOutgoing]);
         let untested =
             Blocked { tcp: dropped(Transport::Tcp), udp: dropped(Transport::Udp), ..blocked.clone() };
         Ok(stops_boots.then_some(Found { blocked, untested }))

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeSet;
 
-use config::network::Base;
+use config::network::BootNetwork;
 use config::network::links::{Links, Route};
 use config::network::serving::NewAddress;
 use ipnet::Ipv4Net;
@@ -91,9 +91,9 @@ impl Network {
     }
 
     /// Returns the routes that the configuration gives this machine.
-    fn configured_routes(&self, state: &State, base: &Base) -> anyhow::Result<BTreeSet<Route>> {
+    fn configured_routes(&self, state: &State, base: &BootNetwork) -> anyhow::Result<BTreeSet<Route>> {
         let Some(settings) = self.settings.get() else { return Ok(BTreeSet::new()) };
-        let base = Base { gateway: None, routes: BTreeSet::new(), ..base.clone() };
+        let base = BootNetwork { gateway: None, routes: BTreeSet::new(), ..base.clone() };
         let links = resolved(&self.options, &settings, &State { base, ..state.clone() })?;
         Ok(links.into_values().flat_map(|link| link.routes).collect())
     }
@@ -117,7 +117,7 @@ fn resolved(options: &Options, settings: &ActiveSettings, state: &State) -> anyh
 }
 
 /// Returns the boot network with the `terms` of a lease. If they name no router, a reachable old one stays.
-fn leased(base: &Base, terms: &Terms, takes_router: bool) -> anyhow::Result<Base> {
+fn leased(base: &BootNetwork, terms: &Terms, takes_router: bool) -> anyhow::Result<BootNetwork> {
     let address = Ipv4Net::new(terms.address, terms.prefix)?;
     let kept =
         base.gateway.filter(|router| address.addr() == base.address.addr() || address.contains(router));
@@ -130,5 +130,5 @@ fn leased(base: &Base, terms: &Terms, takes_router: bool) -> anyhow::Result<Base
         }
     }
     let gateway = terms.router().filter(|_| takes_router).or(kept);
-    Ok(Base { address, gateway, routes, ..base.clone() })
+    Ok(BootNetwork { address, gateway, routes, ..base.clone() })
 }

@@ -11,7 +11,7 @@ use config::configuration::Configuration;
 use config::network::attempts::Attempts;
 use config::network::fault::{NetworkFault, Problem};
 use config::network::links::Step;
-use config::network::observed::Seen;
+use config::network::observed::ObservedInterface;
 use config::network::serving::{Addressing, Needs, NewAddress, replacement};
 use futures::future::OptionFuture;
 use ipnet::{IpNet, Ipv4Net};
@@ -273,7 +273,7 @@ impl Network {
     /// Lets the node of an operator's computer start again with another address, if its own has not returned.
     async fn replace_address(
         &mut self,
-        seen: &Seen,
+        seen: &ObservedInterface,
         configuration: Option<&Configuration>,
     ) -> anyhow::Result<()> {
         let lost_at = *self.serving.lost_address_at.get_or_insert_with(Instant::now);

@@ -3,7 +3,7 @@
 use fabric::id::NodeId;
 use fabric::swarm::MemberInfo;
 use rollout::upgrade::LastCopy;
-use rollout::{Knowledge, Mac};
+use rollout::{FabricState, Mac};
 
 use crate::content::replicas::rules::keepers;
 use crate::transfer::copies::Copies;
@@ -22,7 +22,7 @@ pub(super) fn of(
     me: Machine<'_>,
     (name, version): (&str, &str),
     copies: Copies<'_>,
-    knowledge: Knowledge<'_>,
+    knowledge: FabricState<'_>,
 ) -> Option<LastCopy> {
     let stays = |node: &MemberInfo| {
         node.node != me.node && node.mac.is_none_or(|other| knowledge.stays_longer(other, me.mac))
@@ -50,7 +50,7 @@ mod tests {
         let report =
             |state| Report { step: Step { rollout: 7, state, ..Step::default() }, is_confirmed: true };
         let steps: Steps = machines.iter().copied().zip(states.map(report)).collect();
-        let knowledge = Knowledge { rollouts: &[&rollout], reports: &steps, online: &BTreeSet::new() };
+        let knowledge = FabricState { rollouts: &[&rollout], reports: &steps, online: &BTreeSet::new() };
         let root = root(image, 10);
         let copies = Copies { root: &root, nodes, reports: &reports(&root, &[1, 2, 9]) };
         let machine = Machine { node: id(me), mac: node(me, 0).mac.unwrap(), image: "os" };
@@ -76,7 +76,7 @@ mod tests {
         for (action, stays) in [(Action::Go, false), (Action::Hold, true)] {
             let older = Rollout { id: 7, number: 1, machines: vec![mac(1)], action, ..Rollout::default() };
             let knowledge =
-                Knowledge { rollouts: &[&older, &newer], reports: &Steps::new(), online: &BTreeSet::new() };
+                FabricState { rollouts: &[&older, &newer], reports: &Steps::new(), online: &BTreeSet::new() };
             assert_eq!(knowledge.stays_longer(mac(1), mac(2)), stays);
         }
     }

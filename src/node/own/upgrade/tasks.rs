@@ -18,8 +18,8 @@ use model::builds;
 use operator::store_plan::{RootFacts, StoreDecision, plan};
 use operator::waves::object_id;
 use parking_lot::Mutex;
-use rollout::upgrade::{Failure, Memory, Outcome, Reboot, Task};
-use rollout::{ProgramStage, Proof, Rollout, Scope, Step, Summary, Waves, booted};
+use rollout::upgrade::{Failure, Outcome, PersistedState, Reboot, Task};
+use rollout::{HealthCriterion, ProgramStage, Rollout, Scope, Step, Summary, Waves, booted};
 use tokio::time::{sleep, timeout};
 use tokio_util::sync::CancellationToken;
 
@@ -103,7 +103,7 @@ impl Tasks {
     pub(super) async fn run(
         &self,
         task: Task,
-        memory: Memory,
+        memory: PersistedState,
         current: Option<Assignment>,
         cancel: CancellationToken,
     ) -> Outcome {
@@ -297,7 +297,7 @@ impl Tasks {
         if rollout.waits_for_jobs(mac) {
             self.refuse_if_busy(if rollout.drains(mac) { LOOKS_AFTER_DRAIN } else { 1 }).await?;
         }
-        if rollout.proof() == Proof::Applied {
+        if rollout.proof() == HealthCriterion::Applied {
             failed_units::record(&self.options.state).await.map_err(Failure::Error)?;
         }
         Ok(())
@@ -339,7 +339,7 @@ impl Tasks {
                 let health = if rollout.drains(self.mac()) { health } else { &own_health };
                 (health.as_str(), shell(health))
             }
-            (_, Proof::Booted) if own_health.is_empty() && has_systemd() => {
+            (_, HealthCriterion::Booted) if own_health.is_empty() && has_systemd() => {
                 (booted::NAME, shell(&booted::command()))
             }
             _ => (own_health.as_str(), shell(&own_health)),
@@ -352,7 +352,7 @@ impl Tasks {
             let done = self.execute(words, scope.text(), &rollout.summary(), limit, cancel).await;
             done.map_err(|failed| Failure::Error(format!("`{}`: {failed}", shortened(name))))?;
         }
-        if rollout.proof() == Proof::Applied || is_handover {
+        if rollout.proof() == HealthCriterion::Applied || is_handover {
             failed_units::check(&self.options.state).await.map_err(Failure::Error)?;
         }
         Ok(())
@@ -409,7 +409,12 @@ impl Tasks {
     }
 
     /// Loads the kernel of `image` for kexec; by default of what this machine would boot anyway.
-    async fn load(&self, image: Option<String>, memory: &Memory, cancel: &CancellationToken) -> Outcome {
+    async fn load(
+        &self,
+        image: Option<String>,
+        memory: &PersistedState,
+        cancel: &CancellationToken,
+    ) -> Outcome {
         let loaded = self.try_to_load(image, &memory.after_kexec(), cancel).await.map_err(failure);
         if let Err(why) = &loaded {
             tracing::warn!("kexec is not possible, so this machine reboots through its firmware: {why}");
@@ -420,7 +425,7 @@ impl Tasks {
     async fn try_to_load(
         &self,
         image: Option<String>,
-        memory: &Memory,
+        memory: &PersistedState,
         cancel: &CancellationToken,
     ) -> anyhow::Result<()> {
         let arguments = self.settings.get().context(NOT_KNOWN)?.own_boot_args();
@@ -439,7 +444,7 @@ impl Tasks {
     async fn load_soft(
         &self,
         image: String,
-        memory: &Memory,
+        memory: &PersistedState,
         cancel: &CancellationToken,
     ) -> anyhow::Result<()> {
         match cancel.run_until_cancelled(self.planner.next_boot(Some(image))).await {

@@ -5,7 +5,7 @@ use std::path::PathBuf;
 use std::sync::Arc;
 
 use fabric::id::BlobId;
-use pxe::dhcp::host::{Holding, Identity};
+use pxe::dhcp::host::{ClientLease, Identity};
 use tokio::sync::mpsc;
 
 use super::Wiring;
@@ -229,7 +229,7 @@ impl Wiring {
     }
 
     /// Starts the DHCP client of each family that this machine has.
-    fn start_leases(&mut self, identity: Identity, lease: Writer<Holding>) {
+    fn start_leases(&mut self, identity: Identity, lease: Writer<ClientLease>) {
         let families = self.options.families;
         let mut lease_fault = Some(self.fault_slot(FaultSource::Lease));
         if let Some(lease_fault) = lease_fault.take_if(|_| families.has_ipv4()) {

@@ -7,7 +7,7 @@ use fabric::exchange::ExchangeHandle;
 use fabric::heads::Heads;
 use fabric::peering::Peering;
 use fabric::store::Store;
-use fabric::swarm::{FabricTag, Keeping, MemberInfo, MemberIpv6, Swarm, SwarmConfig, SwarmHandle};
+use fabric::swarm::{FabricTag, MemberInfo, MemberIpv6, RetentionInfo, Swarm, SwarmConfig, SwarmHandle};
 use model::event::Events;
 use model::version::Version;
 use pxe::http::HttpServer;
@@ -36,13 +36,13 @@ pub(super) fn describe(
         mac: options.mac.map(|mac| mac.0),
         rack: startup.config.rack.clone(),
         version: Version::own().announced(),
-        keeping: Some(Keeping {
+        keeping: Some(RetentionInfo {
             is_operator: options.role.is_operator(),
             has_added_address: options
                 .added_addresses()
                 .iter()
                 .any(|added| added.addr() == options.main_address()),
-            ..Keeping::default()
+            ..RetentionInfo::default()
         }),
         ..MemberInfo::new(options.name.clone(), *http.ip())
     }

@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
-use fabric::swarm::Keeping;
+use fabric::swarm::RetentionInfo;
 use fabric::swarm::sim::Network;
 
 use super::*;
@@ -29,18 +29,18 @@ fn member(number: u8, spare_mib: u32) -> MemberInfo {
 
 /// Returns a machine that runs another image.
 pub(crate) fn node(number: u8, spare_mib: u32) -> MemberInfo {
-    MemberInfo { keeping: Some(Keeping::default()), ..member(number, spare_mib) }
+    MemberInfo { keeping: Some(RetentionInfo::default()), ..member(number, spare_mib) }
 }
 
 pub(crate) fn operator(number: u8) -> MemberInfo {
     MemberInfo {
-        keeping: Some(Keeping { is_operator: true, ..Keeping::default() }),
+        keeping: Some(RetentionInfo { is_operator: true, ..RetentionInfo::default() }),
         ..member(number, 1 << 16)
     }
 }
 
 pub(crate) fn running(number: u8, root: &Root, own_root: OwnRoot) -> MemberInfo {
-    let keeping = Some(Keeping { own_root, ..Keeping::default() });
+    let keeping = Some(RetentionInfo { own_root, ..RetentionInfo::default() });
     MemberInfo { release: Some(root.releases[0]), keeping, ..member(number, 64) }
 }
 

@@ -9,7 +9,7 @@ use model::builds;
 use model::foreign::once;
 use model::names::{split, version_of};
 
-use crate::choice::{Chooser, Cohort, release_meant};
+use crate::choice::{Chooser, Cohort, resolve_release};
 
 /// Versions, each with its `NAME@VERSION`.
 pub(super) type Versions = BTreeMap<ObjectId, String>;
@@ -50,7 +50,7 @@ impl Boots {
             self.0.keys().flatten().map(|name| (once::head(name), name.clone())).collect();
         for (head, order) in once::signed(after, now) {
             if known.get(&head) != Some(&order)
-                && let Ok(release) = release_meant(after, &head, &order.image, Arch::X86_64)
+                && let Ok(release) = resolve_release(after, &head, &order.image, Arch::X86_64)
             {
                 let name = listed.get(&head).map_or(head.trim_start_matches(once::HEAD), String::as_str);
                 let mut versions = self.versions(Some(name));
@@ -94,7 +94,7 @@ impl Boots {
 
 /// Returns the versions for x86-64: the name of the head, the release, and `NAME@VERSION`.
 pub(super) fn all_versions(heads: &Heads) -> impl Iterator<Item = (&str, ObjectId, String)> {
-    builds::below(heads, "version/").filter_map(|(known, release, version)| {
+    builds::with_prefix(heads, "version/").filter_map(|(known, release, version)| {
         let (image, _, arch) = version_of(&known.head)?;
         (arch == Arch::X86_64.to_string())
             .then(|| (known.head.name.as_str(), release, format!("{image}@{version}")))

@@ -9,7 +9,7 @@ use config::known;
 use derive_more::Display;
 use linux::mac::Mac;
 use model::text::Printable;
-use rollout::{Proof, Rollout, Scope, State};
+use rollout::{HealthCriterion, Rollout, Scope, State};
 
 use crate::decisions::Reader;
 use crate::loaded::LoadedConfig;
@@ -69,7 +69,7 @@ pub struct InWaves {
     /// The machines' rules; empty for a rollback, which keeps those of the waves.
     pub rules: Vec<GroupRules>,
     /// What the command does once the waves are signed.
-    pub sequel: AfterSigning,
+    pub after_signing: AfterSigning,
 }
 
 /// What a command does once it has signed waves.
@@ -130,7 +130,7 @@ pub(super) fn start(
         waves::start(planner, signed, waves::Request { machines: &chosen, rollout, wave, typed })?;
     note_lost_commands(planner, &rollout);
     note_reboots(planner, &chosen, [&now.configuration, &next.configuration]);
-    Ok(Some((plan, InWaves { rollout, machines, rules, sequel: AfterSigning::of(wanted, options) })))
+    Ok(Some((plan, InWaves { rollout, machines, rules, after_signing: AfterSigning::of(wanted, options) })))
 }
 
 /// Returns the running machines for which something changes. That includes those that are ahead of the active settings.
@@ -297,12 +297,12 @@ pub(super) fn take_back(
     let known = select(&view.rollouts, Some(Scope::Waves.text()))?;
     // A way back that is done has no turn left.
     let wanted = options.waves.as_ref().filter(|_| !(known.rollout.is_back() && known.is_over()));
-    let (rollout, sequel) = match wanted {
+    let (rollout, after_signing) = match wanted {
         Some(wanted) => {
             let mut back = waves::back(view, known)?;
             // The earlier check may need the files that are taken back.
             let own = planner.author.policy().map_or(&wanted.turn.commands, |policy| &policy.commands);
-            let health = own.clone().signed(Proof::Applied, 0).health;
+            let health = own.clone().signed(HealthCriterion::Applied, 0).health;
             back.change_health(|_| health.clone());
             (back, AfterSigning::of(wanted, options))
         }
@@ -317,5 +317,5 @@ pub(super) fn take_back(
         Note::ReturnAtOnce { from, to }
     });
     let machines = known.machines.iter().map(|machine| machine.name.clone()).collect();
-    Ok((plan.asking([Question::Sign]), Some(InWaves { rollout, machines, rules: Vec::new(), sequel })))
+    Ok((plan.asking([Question::Sign]), Some(InWaves { rollout, machines, rules: Vec::new(), after_signing })))
 }

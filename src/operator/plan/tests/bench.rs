@@ -39,7 +39,7 @@ pub(super) struct Bench {
     pub(super) store: Store,
     pub(super) operator: Operator,
     pub(super) machines: Vec<Machine>,
-    pub(super) sight: ClusterView,
+    pub(super) cluster_view: ClusterView,
     /// Whether the node of the operator's computer has restarted.
     pub(super) has_restarted: bool,
     /// The peers of that node.
@@ -76,7 +76,7 @@ impl Bench {
             store,
             operator,
             machines: Vec::new(),
-            sight: ClusterView::Current,
+            cluster_view: ClusterView::Current,
             has_restarted: false,
             peers: Vec::new(),
             waiting: Vec::new(),
@@ -165,14 +165,14 @@ impl Bench {
         }
         let laptop = Machine { name: "laptop".into(), stage: Stage::Operator, ..Machine::default() };
         let machines = [laptop].into_iter().chain(self.machines.clone()).collect();
-        let observed = Observed { sight: self.sight, node: self.node(), machines, rollouts };
+        let observed = Observed { cluster_view: self.cluster_view, node: self.node(), machines, rollouts };
         View::new(fabric, fabric.choices(), observed, Box::new(self), Moment::now())
     }
 
     /// Returns the node of the operator's computer, if that runs.
     pub(super) fn node(&self) -> Option<LocalNode> {
         let own = Node { edition: Version::own().edition, boots_machines: true, ..Node::default() };
-        matches!(self.sight, ClusterView::Current | ClusterView::CutOff).then(|| LocalNode {
+        matches!(self.cluster_view, ClusterView::Current | ClusterView::CutOff).then(|| LocalNode {
             id: node_id("laptop"),
             mac: None,
             own,

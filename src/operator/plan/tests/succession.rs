@@ -182,7 +182,7 @@ fn without_a_node_only_the_mark_of_a_repair_moves() {
     mark(&mut bench, "m1", Kind::Repair);
     mark(&mut bench, "m2", Kind::Off);
     bench.machines.clear();
-    bench.sight = ClusterView::NoNode;
+    bench.cluster_view = ClusterView::NoNode;
     let notes = run(&bench, set(&files().replace("node.m", "node.n")));
     assert!(notes.contains("if it does: n2"), "{notes}");
     assert_eq!(marks_of(&bench, ["n1", "n2"]), [Some(Kind::Repair), None]);

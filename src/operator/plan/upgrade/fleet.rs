@@ -205,7 +205,7 @@ pub(super) fn with_roots_at_stake(
     }
     let mut names = Vec::from_iter(Names::of(machines).any().map(|names| names.to_string()));
     // Only a running node knows the unlisted machines.
-    if view.sight == crate::view::ClusterView::NoNode
+    if view.cluster_view == crate::view::ClusterView::NoNode
         && let Some(switch) = boots(None).iter().find_map(|id| at_stake.get(id))
     {
         names.push("unlisted machines".to_owned());

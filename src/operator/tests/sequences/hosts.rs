@@ -93,9 +93,9 @@ impl Host {
         })
     }
 
-    pub fn mark(&self, table: &Table, sight: ClusterView) -> Option<Kind> {
+    pub fn mark(&self, table: &Table, cluster_view: ClusterView) -> Option<Kind> {
         // Only a node knows that a boot has ended a mark.
-        let booted_at = if sight == ClusterView::NoNode { 0 } else { self.booted_at };
+        let booted_at = if cluster_view == ClusterView::NoNode { 0 } else { self.booted_at };
         marks::of(table.heads(), table.files.name_of(self.name), booted_at).map(|mark| mark.kind)
     }
 
@@ -103,11 +103,11 @@ impl Host {
         table.heads().object(&once::head(table.files.name_of(self.name))).is_some()
     }
 
-    pub fn standing(&self, table: &Table, sight: ClusterView) -> Standing {
-        let is_online = sight == ClusterView::Current && self.is_online(table);
-        let is_unknown = sight != ClusterView::Current || self.is_forgotten;
+    pub fn standing(&self, table: &Table, cluster_view: ClusterView) -> Standing {
+        let is_online = cluster_view == ClusterView::Current && self.is_online(table);
+        let is_unknown = cluster_view != ClusterView::Current || self.is_forgotten;
         // A node finds the mark of a machine by its name in the configuration.
-        match self.mark(table, sight).filter(|_| table.files.lists(self.name)) {
+        match self.mark(table, cluster_view).filter(|_| table.files.lists(self.name)) {
             Some(Kind::Repair | Kind::Off) => Standing::Marked,
             _ if is_online || is_unknown && table.files.lists(self.name) => Standing::Active,
             _ => Standing::Silent,
@@ -160,9 +160,9 @@ impl Host {
     }
 
     /// Returns the machine as a node with `table` describes it.
-    fn observe(&self, table: &Table, sight: ClusterView) -> Machine {
+    fn observe(&self, table: &Table, cluster_view: ClusterView) -> Machine {
         let is_listed = table.files.lists(self.name);
-        let is_online = sight == ClusterView::Current && self.is_online(table);
+        let is_online = cluster_view == ClusterView::Current && self.is_online(table);
         let stage = match self.power {
             _ if self.is_forgotten => Stage::Unseen,
             Power::Booting if is_online => Stage::Booting,
@@ -176,7 +176,7 @@ impl Host {
             stage,
             is_online,
             system: self.system.clone(),
-            mark: self.mark(table, sight).filter(|_| is_listed),
+            mark: self.mark(table, cluster_view).filter(|_| is_listed),
             order: (is_listed && self.has_order(table)).then(|| LOCAL_DISK.to_owned()),
             ..Machine::default()
         }
@@ -221,37 +221,39 @@ fn follows(table: &Table, group: &str, host: &Host) -> bool {
 }
 
 /// Returns what a computer with `table` knows of the machines.
-pub fn machines(hosts: &[Host], table: &Table, sight: ClusterView) -> Vec<Machine> {
+pub fn machines(hosts: &[Host], table: &Table, cluster_view: ClusterView) -> Vec<Machine> {
     let is_known = |host: &&Host| {
-        let is_online = sight == ClusterView::Current && host.is_online(table);
+        let is_online = cluster_view == ClusterView::Current && host.is_online(table);
         let is_replaced = !is_online && table.files.successor_of(host.name).is_some();
         host.system.is_some() && !is_replaced || host.is_forgotten && table.files.lists(host.name)
     };
-    let seen = hosts.iter().filter(|_| sight != ClusterView::NoNode).filter(is_known);
-    seen.map(|host| host.observe(table, sight)).collect()
+    let seen = hosts.iter().filter(|_| cluster_view != ClusterView::NoNode).filter(is_known);
+    seen.map(|host| host.observe(table, cluster_view)).collect()
 }
 
 /// Returns what a computer with `table` knows of the network. The site stops its server while the files take over.
-pub fn network(hosts: &[Host], table: &Table, sight: ClusterView, has_site_server: bool) -> Network {
+pub fn network(hosts: &[Host], table: &Table, cluster_view: ClusterView, has_site_server: bool) -> Network {
     let names = |is_selected: &dyn Fn(&Host) -> bool| {
         hosts.iter().filter(|host| is_selected(host)).map(|host| host.name).collect()
     };
     Network {
-        has_server: has_site_server && sight != ClusterView::NoNode && table.files.dhcp != Some(Dhcp::Fabric),
-        marked: names(&|host| host.standing(table, sight) == Standing::Marked),
-        online: names(&|host| sight == ClusterView::Current && host.is_online(table)),
+        has_server: has_site_server
+            && cluster_view != ClusterView::NoNode
+            && table.files.dhcp != Some(Dhcp::Fabric),
+        marked: names(&|host| host.standing(table, cluster_view) == Standing::Marked),
+        online: names(&|host| cluster_view == ClusterView::Current && host.is_online(table)),
     }
 }
 
 /// Returns what a computer with `table` knows of the machines and their rollouts.
-pub fn observe(hosts: &[Host], table: &Table, sight: ClusterView, network: &Network) -> Observed {
+pub fn observe(hosts: &[Host], table: &Table, cluster_view: ClusterView, network: &Network) -> Observed {
     let mut rollouts = table.fabric.rollout_statuses(&[]);
-    if sight != ClusterView::NoNode {
+    if cluster_view != ClusterView::NoNode {
         for RolloutStatus { scope: group, rollout, machines, .. } in &mut rollouts {
             for (listed, machine) in rollout.machines.iter().zip(machines) {
                 let host = hosts.iter().find(|host| mac(host.name).0 == *listed).unwrap();
                 table.files.name_of(host.name).clone_into(&mut machine.name);
-                machine.online = sight == ClusterView::Current && host.is_online(table);
+                machine.online = cluster_view == ClusterView::Current && host.is_online(table);
                 if host.had_turn(rollout) {
                     machine.state = State::Settled;
                 } else if !follows(table, group.text(), host) {
@@ -260,8 +262,8 @@ pub fn observe(hosts: &[Host], table: &Table, sight: ClusterView, network: &Netw
             }
         }
     }
-    let node = (sight != ClusterView::NoNode).then(|| local_node(hosts, table, network));
-    Observed { sight, node, machines: machines(hosts, table, sight), rollouts }
+    let node = (cluster_view != ClusterView::NoNode).then(|| local_node(hosts, table, network));
+    Observed { cluster_view, node, machines: machines(hosts, table, cluster_view), rollouts }
 }
 
 /// Returns the node of an operator's computer.

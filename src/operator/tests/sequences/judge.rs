@@ -214,7 +214,7 @@ pub fn deciding_rollout<'a>(table: &'a Table, machine: &str) -> Option<&'a (Stri
 
 /// Returns the build that the signer of the head `decision` meant by `version`, if it still exists.
 pub fn build(table: &Table, decision: &str, version: &str) -> Option<ObjectId> {
-    match builds::meant(table.heads(), decision, IMAGE, version, Arch::X86_64) {
+    match builds::look_up(table.heads(), decision, IMAGE, version, Arch::X86_64) {
         Some(BuildLookup::Release(release)) => Some(release),
         Some(BuildLookup::Removed | BuildLookup::NotReceived) => None,
         None => builds::find(table.heads(), IMAGE, version, Arch::X86_64),

@@ -75,7 +75,9 @@ impl Table {
 
     /// Returns the versions that `image ls` shows, with their releases.
     pub fn versions(&self) -> Vec<(String, ObjectId)> {
-        builds::below(self.heads(), "version/").map(|(_, release, version)| (version, release)).collect()
+        builds::with_prefix(self.heads(), "version/")
+            .map(|(_, release, version)| (version, release))
+            .collect()
     }
 
     /// Returns the version of the build that comes so many builds `later`.

@@ -12,7 +12,7 @@ use bootfabric_operator::view::{ClusterView, View};
 use fastrand::Rng;
 use rollout::operator::RolloutChange;
 use rollout::status::{Details, RolloutStatus};
-use rollout::{ALL, Action, Knowledge, Mac, Progress, Report, Reports, Rollout, State, Step};
+use rollout::{ALL, Action, FabricState, Mac, Progress, Report, Reports, Rollout, State, Step};
 
 use crate::draw::{Beginning, Past};
 use crate::files::{Files, Init, MACHINES, mac};
@@ -99,7 +99,7 @@ impl Site {
         let online =
             MACHINES.map(|name| mac(name).0).into_iter().filter(|machine| !self.step_of(machine).is_down());
         let online = online.collect();
-        let known = Knowledge { rollouts: &rollouts, reports: &self.reports, online: &online };
+        let known = FabricState { rollouts: &rollouts, reports: &self.reports, online: &online };
         let details = |machine: &Mac| Details {
             name: name_of(machine).to_owned(),
             seconds: if self.hung.contains(machine) { 24 * 3600 } else { 0 },

@@ -222,7 +222,7 @@ impl World {
         if computer.link == Link::Connected { &mut self.memory } else { &mut computer.memory }
     }
 
-    fn sight(&self, who: usize) -> ClusterView {
+    fn cluster_view(&self, who: usize) -> ClusterView {
         match self.computers[who].link {
             Link::NoNode => ClusterView::NoNode,
             Link::CutOff => ClusterView::CutOff,
@@ -239,11 +239,11 @@ impl World {
         shared: &'a Shared,
         computer: &'a Computer,
         hosts: &[Host],
-        sight: ClusterView,
+        cluster_view: ClusterView,
         network: &Network,
     ) -> View<'a> {
         let table = &computer.table;
-        let mut observed = hosts::observe(hosts, table, sight, network);
+        let mut observed = hosts::observe(hosts, table, cluster_view, network);
         if let Some(planted) = self.planted {
             planted.distort(&mut observed);
         }
@@ -259,9 +259,9 @@ impl World {
     pub fn run_unchecked(&mut self, who: usize, command: &Command) -> anyhow::Result<Done> {
         self.clock += 1;
         let Computer { table, log, .. } = &self.computers[who];
-        let sight = self.sight(who);
-        let network = hosts::network(&self.hosts, table, sight, self.has_site_server);
-        let view = self.view(&self.shared, &self.computers[who], &self.hosts, sight, &network);
+        let cluster_view = self.cluster_view(who);
+        let network = hosts::network(&self.hosts, table, cluster_view, self.has_site_server);
+        let view = self.view(&self.shared, &self.computers[who], &self.hosts, cluster_view, &network);
         let terminal = Terminal { shared: &self.shared, table, log, view: &view, who, planted: None };
         let done = terminal.run_faithfully(command, &[]);
         drop(view);
@@ -303,13 +303,14 @@ impl World {
         let hosts =
             if computer.link == Link::Connected { self.hosts.clone() } else { computer.last_seen.clone() };
         let before = &computer.table;
-        let sight = self.sight(who);
-        let network = &hosts::network(&hosts, before, sight, self.has_site_server);
-        let view = self.view(&shared, &computer, &hosts, sight, network);
+        let cluster_view = self.cluster_view(who);
+        let network = &hosts::network(&hosts, before, cluster_view, self.has_site_server);
+        let view = self.view(&shared, &computer, &hosts, cluster_view, network);
         let planted = self.planted;
         let terminal =
             Terminal { shared: &shared, table: before, log: &computer.log, view: &view, who, planted };
-        let signing = Signing { shared: &shared, before, hosts: &hosts, sight, network, command, allowed };
+        let signing =
+            Signing { shared: &shared, before, hosts: &hosts, cluster_view, network, command, allowed };
         self.memory(who).prepare(&shared, &computer, command);
         let result = terminal.run(command, allowed);
         if let Some(undone) = &self.undone {

@@ -6,7 +6,7 @@ use std::time::Duration;
 use super::*;
 use crate::upgrade::{Reboot, Task, Upgrade};
 use crate::waves::example;
-use crate::{Knowledge, Reports};
+use crate::{FabricState, Reports};
 
 /// The only machine of some waves. All its tasks succeed.
 struct Machine {
@@ -18,7 +18,7 @@ struct Machine {
 impl Machine {
     /// Takes the turn of a machine whose system is as `before`.
     fn in_its_turn(before: &Applied) -> Self {
-        let upgrade = Upgrade::new(Memory::default(), Duration::ZERO);
+        let upgrade = Upgrade::new(PersistedState::default(), Duration::ZERO);
         let mut machine = Self { waves: example(1), upgrade, now: Duration::ZERO };
         machine.sees(before);
         assert_eq!(machine.upgrade.memory().candidate(), machine.waves.target_candidate());
@@ -29,7 +29,7 @@ impl Machine {
     fn sees(&mut self, applied: &Applied) -> Next {
         let mac = self.waves.machines[0];
         let online = BTreeSet::from([mac]);
-        let known = Knowledge { rollouts: &[&self.waves], reports: &Reports::new(), online: &online };
+        let known = FabricState { rollouts: &[&self.waves], reports: &Reports::new(), online: &online };
         let seen = Observation {
             mac,
             runs: "",
@@ -115,8 +115,8 @@ fn a_machine_in_service_that_undoes_the_change_stops_the_waves() {
 
 #[test]
 fn the_saved_memory_has_the_field_names_of_earlier_releases() {
-    let memory = Memory::default().with_candidate(example(1).target_candidate());
+    let memory = PersistedState::default().with_candidate(example(1).target_candidate());
     let saved = serde_json::to_value(&memory).unwrap();
     assert_eq!(saved["config"]["proposal"]["settings"][0], 7);
-    assert_eq!(serde_json::from_value::<Memory>(saved).unwrap(), memory);
+    assert_eq!(serde_json::from_value::<PersistedState>(saved).unwrap(), memory);
 }

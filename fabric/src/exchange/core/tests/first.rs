@@ -61,7 +61,7 @@ fn early_chunks_come_next_and_an_import_ends_the_fetch() {
     core.first(Time(0), grid.blob(), Run { first: 9, count: 1 });
     have.remove(39);
     core.message(Time(0), peer(0), &Message::Bitfield { blob: grid.blob(), have });
-    assert_eq!(core.holdings(&grid.blob()), [Holding { peer: peer(0), chunks: 39, fetches: false }]);
+    assert_eq!(core.holdings(&grid.blob()), [PeerHolding { peer: peer(0), chunks: 39, fetches: false }]);
     let mut order = download(&mut core, grid.blob());
     order[1..5].sort_unstable();
     assert_eq!((&order[..5], order.len()), (&[9, 3, 17, 18, 29][..], 39));

@@ -34,7 +34,7 @@ pub fn check(signing: &Signing<'_>, after: &Table, reached: &mut Reached) -> Rul
         let name = host.name;
         let old = decision(before, name);
         let new = decision(after, name);
-        let runs = signing.sight == ClusterView::Current && signing.is_online(host);
+        let runs = signing.cluster_view == ClusterView::Current && signing.is_online(host);
         let is_unlisted = !before.files.lists(name) && !next.lists(name);
         let expected = match signing.command {
             Command::Accept(named) if *named == name => Some(true),

@@ -19,7 +19,7 @@ pub struct Signing<'a> {
     pub shared: &'a Shared,
     pub before: &'a Table,
     pub hosts: &'a [Host],
-    pub sight: ClusterView,
+    pub cluster_view: ClusterView,
     pub network: &'a Network,
     pub command: &'a Command,
     pub allowed: &'a [Harm],
@@ -45,13 +45,13 @@ impl Signing<'_> {
     /// Checks that a command which was refused for a harm would have done one. It would have led to `after`.
     pub fn check_refusal(&self, after: &Table, reached: &mut Reached) -> RuleResult {
         reached.insert("a harm is refused");
-        if self.sight == ClusterView::NoNode {
+        if self.cluster_view == ClusterView::NoNode {
             reached.insert("a harm is refused without a node");
         }
         if self.hosts.iter().any(|host| self.is_shut_down(host)) {
             reached.insert("a harm is refused after a shutdown");
         }
-        if self.sight == ClusterView::Current
+        if self.cluster_view == ClusterView::Current
             && self.hosts.iter().any(|host| host.system.is_none() && host.has_past())
         {
             reached.insert("a harm is refused after a power failure");
@@ -97,7 +97,7 @@ impl Signing<'_> {
                 Rule::MarksFailNothing
                     .require(unmarked.is_empty() || !unmarked.iter().all(runs), || text.clone())
             }
-            Command::Change(group, _) if error.is::<Asks>() && self.sight == ClusterView::Current => {
+            Command::Change(group, _) if error.is::<Asks>() && self.cluster_view == ClusterView::Current => {
                 let rollout = self.before.rollout(group).unwrap();
                 let listed = self.hosts.iter().filter(|host| rollout.machines.contains(&mac(host.name).0));
                 let unmarked: Vec<&Host> =
@@ -133,15 +133,16 @@ impl Signing<'_> {
 
     /// If no machine is in service, the mark `off` means a shutdown, after which they all must start.
     fn is_shut_down(&self, host: &Host) -> bool {
-        let is_expected = |other: &Host| self.is_expected(other, other.standing(self.before, self.sight));
+        let is_expected =
+            |other: &Host| self.is_expected(other, other.standing(self.before, self.cluster_view));
         self.is_marked(host)
-            && host.mark(self.before, self.sight) == Some(Kind::Off)
-            && (host.has_past() || self.sight != ClusterView::Current)
+            && host.mark(self.before, self.cluster_view) == Some(Kind::Off)
+            && (host.has_past() || self.cluster_view != ClusterView::Current)
             && !self.hosts.iter().any(is_expected)
     }
 
     fn standing(&self, host: &Host) -> Standing {
-        if self.is_shut_down(host) { Standing::Active } else { host.standing(self.before, self.sight) }
+        if self.is_shut_down(host) { Standing::Active } else { host.standing(self.before, self.cluster_view) }
     }
 
     fn in_service(&self) -> impl Iterator<Item = &Host> {
@@ -149,7 +150,7 @@ impl Signing<'_> {
     }
 
     fn ask(&self, host: &Host, table: &Table) -> Answer {
-        let reads = host.reads(self.before).filter(|_| self.sight == ClusterView::Current);
+        let reads = host.reads(self.before).filter(|_| self.cluster_view == ClusterView::Current);
         let marked = self.hosts.iter().filter(|other| self.standing(other) == Standing::Marked);
         let marked = marked.map(|other| other.name).collect();
         let network = Network { marked, online: self.network.online.clone(), ..*self.network };
@@ -281,7 +282,7 @@ impl Signing<'_> {
                 Fault::NoVersion(version) => *version == rollout.to,
                 fault => matches!(fault, Fault::NoInit(..)),
             };
-            self.sight == ClusterView::Current && reboots && follows && is_about_version
+            self.cluster_view == ClusterView::Current && reboots && follows && is_about_version
         });
         Rule::HarmIsRefused.require(stopped.is_empty() || self.allows(Harm::Unbootable), || {
             format!("it reboots {stopped:?}")

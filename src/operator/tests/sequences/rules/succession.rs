@@ -31,13 +31,13 @@ pub fn check(signing: &Signing<'_>, after: &Table, reached: &mut Reached) -> Rul
 }
 
 fn check_renamed(signing: &Signing<'_>, host: &Host, after: &Table, reached: &mut Reached) -> RuleResult {
-    let Some(mark) = host.mark(signing.before, signing.sight) else { return Ok(()) };
+    let Some(mark) = host.mark(signing.before, signing.cluster_view) else { return Ok(()) };
     // Only a connected node knows whether a boot has ended the mark `off`.
-    if mark == Kind::Off && signing.sight != ClusterView::Current {
+    if mark == Kind::Off && signing.cluster_view != ClusterView::Current {
         return Ok(());
     }
     reached.insert("a marked machine is renamed");
-    let new = host.mark(after, signing.sight);
+    let new = host.mark(after, signing.cluster_view);
     // A new name that is in repair already stays so.
     let is_kept = new == Some(mark) || new == Some(Kind::Repair);
     Rule::NamesFollowHardware.require(is_kept, || format!("{} loses the mark {mark:?}", host.name))
@@ -49,7 +49,7 @@ fn check_replaced(
     after: &Table,
     reached: &mut Reached,
 ) -> RuleResult {
-    let mark = new.mark(after, signing.sight);
+    let mark = new.mark(after, signing.cluster_view);
     Rule::NamesFollowHardware
         .require(mark.is_none(), || format!("{} inherits the mark {mark:?}", new.name))?;
     if signing.is_online(old) {
