@@ -150,8 +150,7 @@ impl Session {
             Outcome::Added { .. }
             | Outcome::Upgrading(_)
             | Outcome::Closed(_)
-            | Outcome::Displaced(_)
-            | Outcome::AdmittedByList
+            | Outcome::Replaced(_)
             | Outcome::RevokedKey(_)
             | Outcome::Plain => pending.commit().map(drop),
         })

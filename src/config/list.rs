@@ -147,9 +147,14 @@ impl Secret {
             return Ok(None);
         }
         let name = Head::member(&member_name(machine));
-        let generation = heads.next_generation(&name);
-        let target = Some(self.key(&name, generation)?.node_id().0);
-        Ok(Some(Head { name, generation, target }))
+        let target = Some(self.next_member(heads, machine)?.0);
+        Ok(Some(Head { generation: heads.next_generation(&name), name, target }))
+    }
+
+    /// Returns the node that the next membership of `machine` admits. No earlier membership had that key.
+    pub fn next_member(&self, heads: &Heads, machine: &str) -> anyhow::Result<NodeId> {
+        let name = Head::member(&member_name(machine));
+        Ok(self.key(&name, heads.next_generation(&name))?.node_id())
     }
 }
 

@@ -14,7 +14,8 @@
 //! | [`upgrade`] | `upgrade`, and the way back from it |
 //! | [`boots`] | `mark`, `power`, `boot once`, `boot cancel` |
 //! | [`simple`] | `conflict keep`, `dhcp` |
-//! | [`members`] | `member admit`, `member revoke`, and the members of `config replace` |
+//! | [`members`] | `member admit`, `member revoke` |
+//! | [`replace`] | `config replace` |
 //! | [`known`] | the unlisted machines that these commands accept |
 //! | [`keys`], [`secure_boot`], [`archive`] | `key`, `secure-boot`, and the archives of old heads |
 //! | `effects`, `caution`, `old_programs`, [`families`], [`owners`] | for all of them: what gets worse, and which of that is refused |
@@ -37,6 +38,7 @@ pub mod owners;
 pub mod participants;
 mod question;
 pub mod reboot;
+pub mod replace;
 pub mod restart;
 pub mod retire;
 pub mod rollouts;
@@ -126,6 +128,7 @@ impl<'a> Planner<'a> {
         }
         match request {
             Request::SetConfig(request) => set_config::set(self, *request),
+            Request::ReplaceMachine(request) => replace::replace(self, *request),
             Request::UndoConfig(request) => set_config::undo::undo(self, &request),
 
             Request::AddVersion(request) => images::add(self, *request),
@@ -171,10 +174,6 @@ impl<'a> Planner<'a> {
             Request::RevokeMember { member } => members::revoke(self, &member),
             Request::KeepIdentity(when) => members::keep_identity(self, when),
             Request::RecordRevoked(nodes) => members::record_revoked(self, nodes),
-            Request::MoveMembership { machine, other_names, running } => {
-                members::move_membership(self, &machine, &other_names, running)
-            }
-            Request::RenewListing { machine } => members::renew_listing(self, &machine),
             Request::AdmitSuccessor { machine, node } => members::admit_successor(self, &machine, node),
 
             Request::AddKey { root, name, key } => keys::add(self, &root, &name, key),

@@ -15,6 +15,7 @@ use config::configuration::layer::Restart;
 use fabric::id::{Hash, NodeId, ObjectId};
 use fabric::trust::{ConfigurationFiles, OperatorId, RootKey};
 use ipnet::Ipv4Net;
+use linux::mac::Mac;
 use model::identity::KeepIdentity;
 use model::secure_boot::SignedImage;
 use rollout::operator::Amount;
@@ -33,6 +34,8 @@ use crate::publish::Retention;
 pub enum Request {
     /// `config set`.
     SetConfig(Box<SetConfig>),
+    /// `config replace`.
+    ReplaceMachine(Box<ReplaceMachine>),
     /// `config undo`.
     UndoConfig(UndoConfig),
 
@@ -102,10 +105,6 @@ pub enum Request {
     KeepIdentity(Option<KeepIdentity>),
     /// Records as revoked the keys of those nodes that are no members any more.
     RecordRevoked(Vec<NodeId>),
-    /// Revokes the hardware that `config replace` has replaced, and admits the new hardware if that is `running`.
-    MoveMembership { machine: String, other_names: Vec<String>, running: Option<NodeId> },
-    /// Gives a replaced machine a membership by the list again, with a new key.
-    RenewListing { machine: String },
     /// Admits the new hardware of `config replace`.
     AdmitSuccessor { machine: String, node: NodeId },
 
@@ -147,6 +146,7 @@ impl Request {
                 NodeRequirement::Turns
             }
             Self::SetConfig(_)
+            | Self::ReplaceMachine(_)
             | Self::UndoConfig(_)
             | Self::EncryptAgain
             | Self::Release { .. }
@@ -175,8 +175,6 @@ impl Request {
             | Self::RevokeMember { .. }
             | Self::KeepIdentity(_)
             | Self::RecordRevoked(_)
-            | Self::MoveMembership { .. }
-            | Self::RenewListing { .. }
             | Self::AdmitSuccessor { .. }
             | Self::AddKey { .. }
             | Self::ListKeys { .. }
@@ -246,6 +244,19 @@ pub struct SetConfig {
     pub allowed: Vec<Harm>,
     /// How machines take turns; `None` if all change at once.
     pub waves: Option<Waves>,
+}
+
+/// The arguments of `config replace`.
+#[derive(Debug, Clone)]
+pub struct ReplaceMachine {
+    /// The name of the machine, as the configuration writes it.
+    pub machine: String,
+    /// The MAC addresses of the new hardware.
+    pub macs: Vec<Mac>,
+    /// The node that already runs on the new hardware.
+    pub running: Option<NodeId>,
+    /// The files that list the new hardware.
+    pub config: SetConfig,
 }
 
 /// The options of `config set --waves`.

@@ -10,23 +10,19 @@ use std::time::Duration;
 use anyhow::{Context, bail, ensure};
 use config::configuration::Authority;
 use config::configuration::Configuration;
-use config::configuration::file::field;
 use config::configuration::folder::Folder;
 use fabric::id::NodeId;
 use linux::mac::Mac;
 use node::control::status::Status;
-use operator::loaded::LoadedConfig;
 use operator::members::MemberPresence;
 use operator::plan::Outcome as Planned;
-use operator::publish::Fabric;
-use operator::request::Request;
+use operator::plan::replace::Replacement;
+use operator::request::{ReplaceMachine, Request};
 use toml::de::DeTable;
 
 use super::load::{self, listed};
-use super::{Outcome, SetArgs, listed_name, set};
+use super::{SetArgs, listed_name, set};
 use crate::cli::member::{record_revoked, secrets};
-use crate::cli::no_node;
-use crate::cli::session::Session;
 use crate::cli::target::TargetArgs;
 use crate::cli::time;
 
@@ -61,51 +57,71 @@ pub(super) fn run(args: &Args) -> anyhow::Result<()> {
     let path = &args.set.files.path;
     let target = &args.set.files.target;
     let parse = |text: &str| {
-        let mac = text.parse::<Mac>().ok().filter(|mac| mac.is_unicast()).map(|mac| mac.to_string());
+        let mac = text.parse::<Mac>().ok().filter(|mac| mac.is_unicast());
         mac.with_context(|| format!("`{text}` is not the MAC address of a NIC, like 52:54:00:12:34:56"))
     };
-    let new: Vec<String> = args.macs.split(',').map(parse).collect::<anyhow::Result<_>>()?;
+    let macs: Vec<Mac> = args.macs.split(',').map(parse).collect::<anyhow::Result<_>>()?;
+    let new: Vec<String> = macs.iter().map(Mac::to_string).collect();
     let session = args.set.session();
     let fabric = session.open()?;
     let status = target.status(&fabric)?;
     let active = load::signed(target, &fabric, &fabric.settings()?)?;
     let name = listed_name(&active.configuration, &args.node)?;
-    let name = name.as_str();
-    let has_encrypted_files = active.configuration.readers().values().any(|readers| readers.contains(name));
-    let needs_admission =
-        fabric.settings()?.private && (fabric.heads.admission_id().is_none() || has_encrypted_files);
-    ensure!(
-        status.is_some() || !needs_admission,
-        "only a running node sees the new machine: {}",
-        no_node::remedy(&target.node.state)
-    );
-    let machines = status.iter().flat_map(|status| &status.machines);
-    let old: Vec<_> = machines.filter(|it| it.name == name && !new.contains(&it.mac)).collect();
-    if let Some(running) = old.iter().find(|machine| machine.online) {
-        bail!("{name} is running on {}: switch it off first. If it is off, wait half a minute", running.mac);
-    }
-    for (mac, owner) in active.configuration.by_hardware().filter(|(_, owner)| *owner != name) {
-        ensure!(
-            !new.contains(&mac.to_string()),
-            "{mac} is the address of {owner}: check it, or remove it there"
-        );
-    }
-    let edits = edit(path, name, &new, args.uuid.as_deref())?;
+    let running = status.as_ref().and_then(|status| running_node(status, &new));
+
+    let edits = edit(path, &name, &new, args.uuid.as_deref())?;
     let write = |file: &Path, text: &str| {
         rewrite(file, text).with_context(|| format!("cannot write {}", file.display()))
     };
-    let written = edits.iter().try_for_each(|edit| write(&edit.file, &edit.after));
-    let checked = written.and_then(|()| check_rest(&session, &active, &fabric, path, name));
-    let outcome = checked.and_then(|()| set_files(&session, &args.set)).or_else(|error| {
+    let sign = || {
+        edits.iter().try_for_each(|edit| write(&edit.file, &edit.after))?;
+        let config = args.set.request(args.set.read(&session)?, None)?;
+        let request = ReplaceMachine { machine: name.clone(), macs, running, config };
+        session.plan(Request::ReplaceMachine(Box::new(request)), |pending, planned| {
+            let Planned::Replaced(replacement) = planned else { bail!("the plan replaces no machine") };
+            let Replacement { configured, displaced, awaits_admission, has_encrypted_files } = *replacement;
+            Ok((set::commit(&pending, configured)?, displaced, awaits_admission, has_encrypted_files))
+        })
+    };
+    let (outcome, displaced, awaits_admission, has_encrypted_files) = sign().or_else(|error| {
         let is_changed = |edit: &&Edit| fs::read_to_string(&edit.file).is_ok_and(|now| now == edit.after);
         edits.iter().filter(is_changed).try_for_each(|edit| write(&edit.file, &edit.before))?;
         Err(error.context(format!("{name} was not replaced, and {} is as before", path.display())))
     })?;
+    record_revoked(&session, displaced);
     if !target.common.json {
         outcome.print(&session)?;
     }
-    for lease in status.iter().flat_map(|status| &status.leases) {
-        if lease.state == "bound" && old.iter().any(|machine| machine.mac == lease.client) {
+    status.iter().for_each(|status| warn_of_old_lease(status, &name, &new));
+    warn_of_site_lease(&active.configuration, status.as_ref(), &name, &new);
+    if running.is_some() {
+        eprintln!(
+            "the new machine is running: reboot it if it does not have the image and address of {name}"
+        );
+    } else {
+        eprintln!("power on the new {name}");
+    }
+
+    if awaits_admission {
+        let node = wait_for(&session.target, &new, args.timeout)?;
+        session
+            .sign(Request::AdmitSuccessor { machine: name.clone(), node })
+            .with_context(|| format!("{name} was not admitted"))?;
+    }
+    if has_encrypted_files {
+        secrets::encrypt_for(&session, std::slice::from_ref(&name)).with_context(|| {
+            format!("{name} is replaced, but lacks its encrypted files: run `bootfabric config set` again while it runs")
+        })?;
+    }
+    // A script gets a result only if all steps have succeeded.
+    if target.common.json { outcome.print(&session) } else { Ok(()) }
+}
+
+/// Warns if the old hardware of the machine `name` still has a lease from the nodes.
+fn warn_of_old_lease(status: &Status, name: &str, new: &[String]) {
+    let old = status.machines.iter().filter(|machine| machine.name == name && !new.contains(&machine.mac));
+    for lease in status.leases.iter().filter(|lease| lease.state == "bound") {
+        if old.clone().any(|machine| machine.mac == lease.client) {
             eprintln!(
                 "Warning: the old machine still has a lease of {}; the new one gets another address if it boots \
                  before that lease ends",
@@ -113,37 +129,6 @@ pub(super) fn run(args: &Args) -> anyhow::Result<()> {
             );
         }
     }
-    warn_of_site_lease(&active.configuration, status.as_ref(), name, &new);
-    let running = status.as_ref().and_then(|status| running_node(status, &new));
-    if running.is_some() {
-        eprintln!(
-            "the new machine is running: reboot it if it does not have the image and address of {name}"
-        );
-    }
-    if needs_admission {
-        let old: Vec<String> =
-            old.iter().map(|machine| format!("node-{}", machine.mac.replace(':', ""))).collect();
-        move_membership(&session, args, name, old, &new, running)?;
-        let configuration = target.open().and_then(|fabric| fabric.configuration(&fabric.settings()?))?;
-        if configuration.readers().values().any(|readers| readers.contains(name)) {
-            secrets::encrypt_for(&session, &[name.to_owned()]).with_context(|| {
-                format!("{name} is replaced, but lacks its encrypted files: run `bootfabric config set` again while it runs")
-            })?;
-        }
-    } else if running.is_none() {
-        eprintln!("power on the new {name}");
-    }
-    // A script gets a result only if all steps have succeeded.
-    if target.common.json { outcome.print(&session) } else { Ok(()) }
-}
-
-/// Runs `config set`, without printing its result.
-fn set_files(session: &Session, args: &SetArgs) -> anyhow::Result<Outcome> {
-    let request = Request::SetConfig(Box::new(args.request(args.read(session)?, None)?));
-    session.plan(request, |pending, planned| match planned {
-        Planned::Configured(configured) => set::commit(&pending, *configured),
-        _ => bail!("the plan sets no configuration"),
-    })
 }
 
 /// Says what the site's DHCP server needs, if that gives the machine `name` its fixed address.
@@ -176,26 +161,6 @@ fn rewrite(file: &Path, text: &str) -> std::io::Result<()> {
     Ok(new.persist(&file).map(drop)?)
 }
 
-/// Checks that the operator's files change only the machine `name`. They replace the whole configuration.
-fn check_rest(
-    session: &Session,
-    active: &LoadedConfig,
-    fabric: &Fabric,
-    path: &Path,
-    name: &str,
-) -> anyhow::Result<()> {
-    let next = load::preview(path, &session.secrets, Some(fabric), &fabric.settings()?)?;
-    let changes = active.changes_to(&next);
-    let own = format!("{}.", field("node", name));
-    let fields = changes.fields.into_iter().map(|change| change.field).filter(|it| !it.starts_with(&own));
-    match fields.chain(changes.files.into_iter().map(|file| file.name)).next() {
-        Some(other) => bail!(
-            "`{other}` would change too: name the whole directory, and run `bootfabric config set` for other changes first"
-        ),
-        None => Ok(()),
-    }
-}
-
 /// Returns the node that runs on one of these MAC addresses.
 fn running_node(status: &Status, macs: &[String]) -> Option<NodeId> {
     if macs.contains(&status.mac) {
@@ -215,8 +180,11 @@ struct Edit {
 /// Returns the changes of the files at `path` that give the machine `name` its new identifiers.
 fn edit(path: &Path, name: &str, macs: &[String], uuid: Option<&str>) -> anyhow::Result<Vec<Edit>> {
     let folder = Folder::read(path).map_err(|error| listed(path, error))?;
-    let files =
-        if path.is_dir() { folder.texts().map(|it| path.join(it)).collect() } else { vec![path.to_owned()] };
+    let files = if path.is_dir() {
+        folder.texts().map(|file| path.join(file)).collect()
+    } else {
+        vec![path.to_owned()]
+    };
     let list = macs.iter().map(|mac| format!("\"{mac}\"")).collect::<Vec<_>>().join(", ");
     let mac = if macs.len() == 1 { list } else { format!("[{list}]") };
     let values =
@@ -258,36 +226,6 @@ fn place(text: &str, name: &str, field: &str) -> Option<Range<usize>> {
     let (table, _) = DeTable::parse_recoverable(text);
     let nodes = table.get_ref().get("node")?.get_ref().as_table()?;
     Some(nodes.get(name)?.get_ref().as_table()?.get(field)?.span())
-}
-
-/// Revokes the old machine, which may also be a member under one of `other_names`, and admits the new one.
-fn move_membership(
-    session: &Session,
-    args: &Args,
-    machine: &str,
-    other_names: Vec<String>,
-    macs: &[String],
-    running: Option<NodeId>,
-) -> anyhow::Result<()> {
-    let name = machine.to_ascii_lowercase();
-    let machine = machine.to_owned();
-    let moved = session.sign(Request::MoveMembership { machine: machine.clone(), other_names, running })?;
-    if let Planned::Displaced(former) = moved {
-        record_revoked(session, former);
-    }
-    let renewed = session.sign(Request::RenewListing { machine: machine.clone() })?;
-    if running.is_some() {
-        return Ok(());
-    }
-    eprintln!("power on the new {name}");
-    if matches!(renewed, Planned::AdmittedByList) {
-        return Ok(());
-    }
-    let node = wait_for(&session.target, macs, args.timeout)?;
-    session
-        .sign(Request::AdmitSuccessor { machine, node })
-        .with_context(|| format!("{name} was not admitted"))?;
-    Ok(())
 }
 
 /// Waits until a machine with one of these MAC addresses asks to be admitted, or has a voucher.

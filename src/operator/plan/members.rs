@@ -13,13 +13,11 @@ use model::families::number_in;
 use model::identity::{Identity, KeepIdentity, KeySource};
 use model::kernel_cmdline::value::mac_in_default_name;
 
-use crate::cold_start::Obstacle;
 use crate::machines::Stage;
 use crate::members::{
     Members, WaitingStatus, all_waiting, choose, displaced, plain_name, refuse_running,
     refuse_running_by_list, to_revoke,
 };
-use crate::plan::effects::Regression;
 use crate::plan::{Decided, Harm, Outcome, Plan, Planner, Question, known};
 use crate::publish::Signer;
 use crate::revoked;
@@ -294,84 +292,32 @@ pub(super) fn record_revoked(planner: &Planner<'_>, nodes: Vec<NodeId>) -> Decid
     Ok((Plan::on_purpose(planner.view, signer.publication).unless_empty(), Outcome::Plain))
 }
 
-/// Revokes the old hardware of `machine`, which may also be a member under one of `other_names`.
-/// Admits the new hardware if that is `running`.
-pub(super) fn move_membership(
-    planner: &mut Planner<'_>,
-    machine: &str,
-    other_names: &[String],
-    running: Option<NodeId>,
-) -> Decided {
-    let view = planner.view;
-    let fabric = view.fabric;
-    let name = machine.to_ascii_lowercase();
-    let by_list = list::member_name(machine);
-    let holder =
-        |name: &str| fabric.heads.get(&Head::member(name)).and_then(|known| known.head.membership()?.1);
-    let mut changes = BTreeMap::new();
-    for member in other_names.iter().chain([&name, &by_list]) {
-        if holder(member).is_some_and(|node| Some(node) != running) {
-            changes.insert(member.as_str(), None);
-        }
-    }
-    if let Some(node) = running.filter(|_| holder(&name) != running) {
-        // The new machine was admitted by the list, or before it had this name.
-        if let Some(earlier) = fabric.heads.name_of(node) {
-            changes.insert(earlier, None);
-        }
-        changes.insert(&name, Some(node));
-    }
-    if running.is_some() && holder(&by_list) == running {
-        changes.retain(|member, _| **member != by_list && **member != name);
-    }
-    if !other_names.is_empty() && changes.values().all(Option::is_some) && holder(&name).is_none() {
-        planner.note(Note::PredecessorUnknown(name.clone()));
-    }
-    if view.configuration()?.admits_listed() {
-        planner.note(Note::PredecessorKnewKeysOfList);
-    }
-    let former = changes.keys().copied().filter_map(holder).collect();
-    let mut plan = assign(planner, &Vec::from_iter(changes))?;
-    // The old hardware is off, and the command goes on to admit the new one.
-    plan.effects.retain(|effect| effect.change != Regression::Obstacle(Obstacle::NotAdmitted));
-    Ok((plan, Outcome::Displaced(former)))
-}
-
-/// Gives `machine` a membership by the list again, with a new key.
-pub(super) fn renew_listing(planner: &Planner<'_>, machine: &str) -> Decided {
-    let heads = &planner.view.fabric.heads;
-    let configuration = planner.view.configuration()?;
-    let is_listed = list::machines(configuration).contains(machine) && !list::is_revoked(heads, machine);
-    let Some(secret) = Secret::of(configuration).filter(|_| is_listed) else {
-        return Ok((Plan::nothing(), Outcome::Plain));
-    };
-    let head = secret.membership(heads, machine)?;
-    let plan = assign(planner, head.as_ref().and_then(Head::membership).as_slice())?;
-    Ok((plan, Outcome::AdmittedByList))
-}
-
 /// Admits `node` as the new hardware of `machine`.
 pub(super) fn admit_successor(planner: &Planner<'_>, machine: &str, node: NodeId) -> Decided {
     let name = machine.to_ascii_lowercase();
-    let plan = assign(planner, &[(&name, Some(node))])?;
+    let mut signer = planner.signer()?;
+    let notes = sign_memberships(&mut signer, [(name.as_str(), Some(node))])?;
+    let plan = Plan::on_purpose(planner.view, signer.publication).ending_with(notes);
     // Any machine can report the new MAC address, so the operator confirms the id.
     Ok((plan.asking([Question::AdmitSuccessor { node, name }]), Outcome::Plain))
 }
 
-/// Gives each name to a node, or revokes it.
-fn assign(planner: &Planner<'_>, changes: &[(&str, Option<NodeId>)]) -> anyhow::Result<Plan> {
-    let mut signer = planner.signer()?;
+/// Signs the heads that give each name to a node, or revoke it. Returns a note for each.
+pub(super) fn sign_memberships<'a>(
+    signer: &mut Signer<'_>,
+    changes: impl IntoIterator<Item = (&'a str, Option<NodeId>)>,
+) -> anyhow::Result<Vec<Note>> {
     let mut notes = Vec::new();
-    for &(name, node) in changes {
+    for (name, node) in changes {
         signer.head(Head::member(name), node.map(|node| node.0))?;
         let Some(node) = node else {
             notes.push(Note::Revoked(name.to_owned()));
             continue;
         };
-        if let Some(head) = revoked::record(&planner.view.fabric.heads, node, false) {
+        if let Some(head) = revoked::record(&signer.fabric.heads, node, false) {
             signer.sign(head)?;
         }
         notes.push(Note::Admitted(name.to_owned(), node));
     }
-    Ok(Plan::on_purpose(planner.view, signer.publication).unless_empty().ending_with(notes))
+    Ok(notes)
 }

@@ -54,6 +54,7 @@ pub(super) fn concerns(request: &Request) -> bool {
     matches!(
         request,
         Request::SetConfig(_)
+            | Request::ReplaceMachine(_)
             | Request::UndoConfig(_)
             | Request::Reboot(_)
             | Request::BootOnce { .. }
@@ -64,7 +65,12 @@ pub(super) fn concerns(request: &Request) -> bool {
 /// Refuses a `plan` if a program that is in use after it is too old.
 pub(super) fn check(view: &View<'_>, plan: &Plan, outcome: &Outcome) -> anyhow::Result<()> {
     let choices = plan.after.as_ref().or(view.choices().ok());
-    if let Outcome::Configured(configured) = outcome {
+    let configured = match outcome {
+        Outcome::Configured(configured) => Some(&**configured),
+        Outcome::Replaced(replacement) => Some(&replacement.configured),
+        _ => None,
+    };
+    if let Some(configured) = configured {
         // The files are the active ones.
         if configured.replaced.is_none() {
             return Ok(());

@@ -1,6 +1,6 @@
 //! What a plan has chosen, for the command that describes it and follows it.
 
-use fabric::id::{NodeId, ObjectId};
+use fabric::id::ObjectId;
 use fabric::trust::Release;
 use linux::mac::Mac;
 use model::identity::KeepIdentity;
@@ -11,6 +11,7 @@ use crate::plan::boots::{Ordered, Switching};
 use crate::plan::keys::RevokedKey;
 use crate::plan::members::{Admitted, Revoked};
 use crate::plan::reboot::Rebooting;
+use crate::plan::replace::Replacement;
 use crate::plan::retire::Retired;
 use crate::plan::rollouts::{Changed, Started};
 use crate::plan::set_config::Configured;
@@ -53,10 +54,7 @@ pub enum Outcome {
         when: KeepIdentity,
         is_new: bool,
     },
-    /// These nodes lose their memberships.
-    Displaced(Vec<NodeId>),
-    /// The list admits the machine.
-    AdmittedByList,
+    Replaced(Box<Replacement>),
     RevokedKey(Box<RevokedKey>),
     /// The plan's notes say all that there is to say.
     Plain,

@@ -191,6 +191,15 @@ pub fn listed_as(name: &str, error: anyhow::Error) -> anyhow::Error {
 
 /// Plans `config set`.
 pub(super) fn set(planner: &mut Planner<'_>, request: SetConfig) -> Decided {
+    let (plan, configured) = plan_files(planner, request)?;
+    Ok((plan, Outcome::Configured(Box::new(configured))))
+}
+
+/// Reviews the files of `request`, and plans to make them active.
+pub(super) fn plan_files(
+    planner: &mut Planner<'_>,
+    request: SetConfig,
+) -> anyhow::Result<(Plan, Configured)> {
     let view = planner.view;
     let SetConfig { source, checks, parent, no_undo, subnet, allowed, waves } = request;
     waves.as_ref().map_or(Ok(()), waves::check)?;
@@ -202,12 +211,11 @@ pub(super) fn set(planner: &mut Planner<'_>, request: SetConfig) -> Decided {
     let reviewed = folder.and_then(|folder| view.lookups.review(folder, &settings, checks));
     let reviewed = reviewed.map_err(|error| listed_as(&origin.name(), error))?;
     let options = Options { origin, checks, parent, no_undo, allowed, waves };
-    let (plan, configured) = apply(planner, &options, reviewed)?;
-    Ok((plan, Outcome::Configured(Box::new(configured))))
+    apply(planner, &options, reviewed)
 }
 
 /// Returns the configuration that `settings` name.
-fn load(planner: &Planner<'_>, settings: &Settings) -> anyhow::Result<LoadedConfig> {
+pub(super) fn load(planner: &Planner<'_>, settings: &Settings) -> anyhow::Result<LoadedConfig> {
     let view = planner.view;
     let files = planner.author.access().open(&configuration_files(&view.fabric.store, settings)?);
     let configuration = match view.choices() {

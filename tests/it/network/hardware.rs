@@ -177,6 +177,12 @@ fn in_a_private_fabric_one_command_replaces_a_member_and_only_members_see_hardwa
     let _node = operator.boot(&operator.program, &new, 3, &release_for(&origin.host, ORIGIN)?, true)?;
     let messages = operator.done(&replace)?;
     ensure!(messages.contains("revoked n1") && messages.contains("admitted n1"), "{messages}");
+    // The configuration and the memberships are one change, so an interruption cannot come between them.
+    let log = operator.json("log")?;
+    let changes =
+        log.as_array().context("no list")?.iter().filter(|entry| entry["command"] == "config replace");
+    let signed: Vec<_> = changes.filter_map(|entry| entry["what"].as_str()).collect();
+    ensure!(signed.iter().any(|what| what.starts_with("configuration ") && what.contains("n1")), "{log}");
     wait_until_running(&operator, "n1", &new)?;
     assert_eq!(listed(&operator)?, json!([[new.mac().to_string(), "n1"]]));
     ensure!(fs::read_to_string(operator.path("cluster/nodes.toml"))? == n1(&new.mac().to_string()));
