@@ -151,7 +151,7 @@ fn complete(session: &Session, request: &mut Upgrade, first: &Upgrading) -> anyh
         let has_had_turn = current.is_program_handover() && !current.is_back() && !has_versions_left;
         for (mac, machine) in ended.rollout.machines.iter().zip(&ended.machines) {
             if machine.skipped || has_had_turn {
-                request.passed.insert(*mac);
+                request.without_further_turn.insert(*mac);
             }
         }
         let next = step(session, request)?;

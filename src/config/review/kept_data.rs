@@ -21,11 +21,11 @@ pub fn undecided_scratch(
     active: &dyn Fn() -> Option<Arc<Configuration>>,
 ) -> Findings {
     let mut findings = Findings::default();
-    let entries = entries_of(configuration);
+    let entries = entries_without_keep(configuration);
     let Some(Ok(texts)) = (!entries.is_empty()).then(|| Texts::of(files)) else { return findings };
     let places = Places::new(&texts);
     let active = active();
-    let known = active.as_deref().map_or_default(entries_of);
+    let known = active.as_deref().map_or_default(entries_without_keep);
     for (entry, layers) in entries {
         let (name, path) = &entry;
         let why = format!(
@@ -38,7 +38,7 @@ pub fn undecided_scratch(
 }
 
 /// Returns the name of each such entry and a path on it, with the names of the layers that may have the entry.
-fn entries_of(configuration: &Configuration) -> BTreeMap<(String, String), Vec<&str>> {
+fn entries_without_keep(configuration: &Configuration) -> BTreeMap<(String, String), Vec<&str>> {
     let mut found = BTreeMap::new();
     if configuration.layers().all(|layer| layer.scratch.is_empty()) {
         return found;

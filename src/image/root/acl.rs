@@ -22,7 +22,7 @@ enum Tag {
 }
 
 /// Whether a member with these `records` has a list.
-pub(super) fn has_list(records: &[u8]) -> bool {
+pub(super) fn has_acl(records: &[u8]) -> bool {
     let attributes = attributes(records);
     ATTRIBUTES.iter().any(|name| attributes.contains_key(*name))
         || KEYS.iter().any(|key| record_value(records, key).is_some())

@@ -25,7 +25,7 @@ impl Root {
         }
         let with_list = self
             .members()
-            .filter(|(path, member)| acl::has_list(&member.records) && !path.starts_with(JOURNAL));
+            .filter(|(path, member)| acl::has_acl(&member.records) && !path.starts_with(JOURNAL));
         if let Some(names) = list(with_list.map(|(path, _)| path)) {
             notes.push(format!(
                 "An image cannot store the access control lists of {names}. Their modes give nobody more than the lists \

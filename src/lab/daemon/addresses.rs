@@ -36,7 +36,7 @@ impl Daemon {
 /// Returns the families of the host with this written `address`.
 pub(super) fn families_at(configuration: Option<&Configuration>, address: &str) -> Families {
     match (configuration, address.parse::<Ipv4Net>()) {
-        (Some(configuration), Ok(number)) => configuration.families_at(number.addr()),
+        (Some(configuration), Ok(ipv4)) => configuration.families_at(ipv4.addr()),
         _ => Families::Ipv4,
     }
 }
@@ -49,8 +49,8 @@ pub(super) fn add_ipv6(
     address: &str,
     families: Families,
 ) -> anyhow::Result<()> {
-    if let (Some(prefix), Ok(number)) = (families.prefix(), address.parse::<Ipv4Net>()) {
-        let address = prefix.on_link(number.addr()).to_string();
+    if let (Some(prefix), Ok(ipv4)) = (families.prefix(), address.parse::<Ipv4Net>()) {
+        let address = prefix.on_link(ipv4.addr()).to_string();
         // Programs could not bind it during duplicate detection.
         host.namespace().ip(&["address", "add", &address, "dev", interface, "nodad"])?;
     }
@@ -60,7 +60,7 @@ pub(super) fn add_ipv6(
 /// Returns the address at which programs reach the host or machine that has `address` in files and events.
 pub(super) fn main_address(configuration: Option<&Configuration>, address: String) -> String {
     match (configuration, address.parse::<Ipv4Addr>()) {
-        (Some(configuration), Ok(number)) => configuration.main_address(number).to_string(),
+        (Some(configuration), Ok(ipv4)) => configuration.main_address(ipv4).to_string(),
         _ => address,
     }
 }

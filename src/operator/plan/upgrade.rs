@@ -91,7 +91,7 @@ pub(super) fn upgrade(planner: &mut Planner<'_>, request: &Upgrade) -> Decided {
     let view = planner.view;
     let mut signer = planner.signer()?;
     let switches = switch::to_new_builds(&mut signer, &request.builds)?;
-    let fleet = Fleet::of(view, &switches, &request.passed);
+    let fleet = Fleet::of(view, &switches, &request.without_further_turn);
     let under_way = view.rollouts.iter().find(|known| is_under_way(known));
     // The machine of a trial may be in its reboot. The next request judges it.
     let is_in_trial = under_way.is_some_and(|known| known.rollout.is_program_trial());

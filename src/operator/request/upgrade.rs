@@ -30,7 +30,7 @@ pub struct Upgrade {
     /// The harms that the operator accepts.
     pub allowed: Vec<Harm>,
     /// The machines that get no further turn from this command.
-    pub passed: BTreeSet<rollout::Mac>,
+    pub without_further_turn: BTreeSet<rollout::Mac>,
     /// The machines whose reboots the operator has confirmed; `None` before the first step of this command.
     pub confirmed: Option<BTreeSet<String>>,
     /// Whether the command only shows the plan.

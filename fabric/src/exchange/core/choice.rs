@@ -19,7 +19,7 @@ pub(super) struct RequestContext {
     /// Whether nothing has arrived for a while: then offers and racks do not restrict the choice.
     pub(super) starving: bool,
     /// Whether to ask only for cells that the crowd cannot supply.
-    pub(super) spares: bool,
+    pub(super) is_last_resort: bool,
 }
 
 impl Blob {
@@ -71,7 +71,7 @@ impl Blob {
                 let cells =
                     picker.stripe_around(cell, |cells| !view.governed && length(cells) <= context.limit);
                 let supplies = |other: &View| !other.opened && !other.failing && other.cells.has(cell);
-                return (!(context.spares && self.views.values().any(supplies))).then_some(cells);
+                return (!(context.is_last_resort && self.views.values().any(supplies))).then_some(cells);
             }
         }
         // Cells that no neighbour holds whole can still be fetched in parts.

@@ -227,8 +227,9 @@ impl Core {
         if !peer.takes_more(now, work, view.governed && !view.offers.is_empty()) {
             return false;
         }
-        let spares = view.opened && !view.far && self.ends_soon(now, blob) && self.crowd_delivers(now, blob);
-        let context = RequestContext { random, limit: peer.request_size(work), starving, spares };
+        let is_last_resort =
+            view.opened && !view.far && self.ends_soon(now, blob) && self.crowd_delivers(now, blob);
+        let context = RequestContext { random, limit: peer.request_size(work), starving, is_last_resort };
         let Some(blob) = self.blobs.get_mut(&id) else { return false };
         let Some((cells, view)) = blob.choose(neighbour, context).zip(blob.views.get(&neighbour)) else {
             return false;

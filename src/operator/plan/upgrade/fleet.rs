@@ -42,8 +42,12 @@ pub(super) struct Fleet<'a> {
 }
 
 impl<'a> Fleet<'a> {
-    /// Sorts the machines for these `switches`. Those that are `passed` get no turn.
-    pub(super) fn of(view: &'a View<'_>, switches: &[Switch], passed: &BTreeSet<rollout::Mac>) -> Self {
+    /// Sorts the machines for these `switches`. Those that are `without_further_turn` get no turn.
+    pub(super) fn of(
+        view: &'a View<'_>,
+        switches: &[Switch],
+        without_further_turn: &BTreeSet<rollout::Mac>,
+    ) -> Self {
         let mut fleet = Self { running: running(view, switches), ..Self::default() };
         let unsupported = with_older_nodes(view, PREVIOUS_EDITION);
         for running in &fleet.running {
@@ -58,7 +62,7 @@ impl<'a> Fleet<'a> {
                 }
                 Some(_) if machine.is_excused() => "they are marked",
                 Some(_) if machine.order.is_some() && !running.hands_over => "they have a one-time boot",
-                Some(_) if passed.contains(&mac) => {
+                Some(_) if without_further_turn.contains(&mac) => {
                     fleet.behind.push(machine);
                     continue;
                 }
