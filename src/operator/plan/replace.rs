@@ -17,11 +17,12 @@ use linux::mac::Mac;
 use model::kernel_cmdline::value::default_name;
 
 use crate::cold_start::Obstacle;
-use crate::machines::{Machine, Stage};
+use crate::loaded::LoadedConfig;
 use crate::plan::effects::Regression;
 use crate::plan::members::{Note, sign_memberships};
 use crate::plan::set_config::{self, Configured};
 use crate::plan::{Decided, Outcome, Plan, Planner};
+use crate::publish::Publication;
 use crate::request::ReplaceMachine;
 use crate::rollouts::Choices;
 use crate::view::View;
@@ -48,17 +49,21 @@ pub(super) fn replace(planner: &mut Planner<'_>, request: ReplaceMachine) -> Dec
     let view = planner.view;
     let heads = &view.fabric.heads;
     let active = view.configuration()?;
-    let has_encrypted_files = active.readers().values().any(|readers| readers.contains(machine.as_str()));
+    let reads_encrypted_files = |configuration: &Configuration| {
+        configuration.readers().values().any(|readers| readers.contains(machine.as_str()))
+    };
     let moves_membership =
-        view.fabric.settings()?.private && (heads.admission_id().is_none() || has_encrypted_files);
+        view.fabric.settings()?.private && (heads.admission_id().is_none() || reads_encrypted_files(active));
     if moves_membership {
         view.require_node("only a running node sees the new machine")?;
     }
     let old_macs = old_hardware(view, &machine, &macs)?;
     refuse_listed(active, &machine, &macs)?;
 
-    let (mut plan, configured) = set_config::plan_files(planner, config)?;
-    refuse_other_changes(planner, &machine, &configured)?;
+    let active_files = set_config::load(planner, &view.fabric.settings()?)?;
+    let check = |next: &LoadedConfig| refuse_other_changes(&active_files, next, &machine);
+    let (mut plan, configured) = set_config::plan_files(planner, config, check)?;
+    let has_encrypted_files = moves_membership && reads_encrypted_files(&configured.config.configuration);
     let mut replacement =
         Replacement { configured, displaced: Vec::new(), awaits_admission: false, has_encrypted_files };
     if moves_membership {
@@ -74,16 +79,16 @@ pub(super) fn replace(planner: &mut Planner<'_>, request: ReplaceMachine) -> Dec
         let next = &replacement.configured.config.configuration;
         let is_listed = renew_listing(view, next, &machine, &mut changes)?;
         replacement.awaits_admission = running.is_none() && !is_listed;
-        plan = with_memberships(planner, plan, &replacement.configured, changes)?;
+        plan = with_memberships(planner, plan, &replacement.configured, &changes)?;
     }
     Ok((plan, Outcome::Replaced(Box::new(replacement))))
 }
 
-/// Returns the MAC addresses, other than the `new` ones, with which nodes have seen `name`. Fails if one still runs.
+/// Returns the MAC addresses of `name`, listed or seen, other than the `new` ones. Fails if one of them still runs.
 fn old_hardware(view: &View<'_>, name: &str, new: &[Mac]) -> anyhow::Result<Vec<Mac>> {
-    let was_seen = |machine: &&Machine| !matches!(machine.stage, Stage::Unseen | Stage::Unknown);
-    let mut old = Vec::new();
-    for machine in view.machines.iter().filter(|machine| machine.name == name).filter(was_seen) {
+    let listed = view.configuration()?.by_hardware().filter(|(_, owner)| *owner == name);
+    let mut old: Vec<Mac> = listed.filter_map(|(key, _)| key.mac().map(Mac)).collect();
+    for machine in view.machines.iter().filter(|machine| machine.name == name) {
         let Some(mac) = machine.mac.filter(|mac| !new.contains(mac)) else { continue };
         ensure!(
             !machine.is_online,
@@ -91,6 +96,7 @@ fn old_hardware(view: &View<'_>, name: &str, new: &[Mac]) -> anyhow::Result<Vec<
         );
         old.push(mac);
     }
+    old.retain(|mac| !new.contains(mac));
     Ok(old)
 }
 
@@ -104,9 +110,8 @@ fn refuse_listed(active: &Configuration, name: &str, new: &[Mac]) -> anyhow::Res
 }
 
 /// Refuses files that change more than the machine `name`. They would replace the whole configuration.
-fn refuse_other_changes(planner: &Planner<'_>, name: &str, configured: &Configured) -> anyhow::Result<()> {
-    let active = set_config::load(planner, &planner.view.fabric.settings()?)?;
-    let changes = active.changes_to(&configured.config);
+fn refuse_other_changes(active: &LoadedConfig, next: &LoadedConfig, name: &str) -> anyhow::Result<()> {
+    let changes = active.changes_to(next);
     let own = format!("{}.", field("node", name));
     let fields =
         changes.fields.into_iter().map(|change| change.field).filter(|field| !field.starts_with(&own));
@@ -155,9 +160,16 @@ fn renew_listing(
     let heads = &view.fabric.heads;
     let change = changes.get(&machine.to_ascii_lowercase());
     let is_revoked = change.map_or_else(|| list::is_revoked(heads, machine), Option::is_none);
-    let is_listed = list::machines(next).contains(machine) && !is_revoked;
-    let Some(secret) = Secret::of(view.configuration()?).filter(|_| is_listed) else { return Ok(false) };
     let by_list = list::member_name(machine);
+    let secret = Secret::of(view.configuration()?).filter(|_| list::machines(next).contains(machine));
+    let Some(secret) = secret else { return Ok(false) };
+    if is_revoked {
+        // The new configuration may be the first whose list would admit the machine.
+        if change.is_some() {
+            changes.insert(by_list, None);
+        }
+        return Ok(false);
+    }
     if changes.contains_key(&by_list) || holder(heads, &by_list).is_none() {
         changes.insert(by_list, Some(secret.next_member(heads, machine)?));
     }
@@ -169,17 +181,19 @@ fn with_memberships(
     planner: &Planner<'_>,
     plan: Plan,
     configured: &Configured,
-    mut changes: Memberships,
+    changes: &Memberships,
 ) -> anyhow::Result<Plan> {
-    // The list of the new configuration may have signed a name already. Two heads for it would be a conflict.
-    let signed: Vec<String> = plan.publication.read().map(|dated| dated.head.name).collect();
-    changes.retain(|member, _| !signed.contains(&Head::member(member)));
     if changes.is_empty() {
         return Ok(plan);
     }
     let view = planner.view;
     let mut signer = planner.signer()?;
-    signer.publication = plan.publication;
+    // The list of the new configuration may have signed one of these names. Two heads for it would be a conflict.
+    let is_changed = |head: &Head| head.membership().is_some_and(|(member, _)| changes.contains_key(member));
+    let own_heads = plan.publication.read().zip(&plan.publication.heads);
+    let heads =
+        own_heads.filter(|(dated, _)| !is_changed(&dated.head)).map(|(_, bytes)| bytes.clone()).collect();
+    signer.publication = Publication { heads, ..plan.publication };
     let notes = sign_memberships(&mut signer, changes.iter().map(|(member, node)| (member.as_str(), *node)))?;
     let next = configured.replaced.is_some().then(|| Arc::clone(&configured.config.configuration));
     let after = Choices::after(view.fabric, view.choices().ok(), &signer.publication, next).ok();

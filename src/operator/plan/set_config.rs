@@ -191,14 +191,15 @@ pub fn listed_as(name: &str, error: anyhow::Error) -> anyhow::Error {
 
 /// Plans `config set`.
 pub(super) fn set(planner: &mut Planner<'_>, request: SetConfig) -> Decided {
-    let (plan, configured) = plan_files(planner, request)?;
+    let (plan, configured) = plan_files(planner, request, |_| Ok(()))?;
     Ok((plan, Outcome::Configured(Box::new(configured))))
 }
 
-/// Reviews the files of `request`, and plans to make them active.
+/// Reviews the files of `request`, and plans to make them active, unless `check` refuses them.
 pub(super) fn plan_files(
     planner: &mut Planner<'_>,
     request: SetConfig,
+    check: impl FnOnce(&LoadedConfig) -> anyhow::Result<()>,
 ) -> anyhow::Result<(Plan, Configured)> {
     let view = planner.view;
     let SetConfig { source, checks, parent, no_undo, subnet, allowed, waves } = request;
@@ -210,6 +211,7 @@ pub(super) fn plan_files(
     };
     let reviewed = folder.and_then(|folder| view.lookups.review(folder, &settings, checks));
     let reviewed = reviewed.map_err(|error| listed_as(&origin.name(), error))?;
+    check(&reviewed.config)?;
     let options = Options { origin, checks, parent, no_undo, allowed, waves };
     apply(planner, &options, reviewed)
 }

@@ -195,6 +195,19 @@ fn in_a_private_fabric_one_command_replaces_a_member_and_only_members_see_hardwa
 }
 
 #[test]
+fn a_replacement_revokes_old_hardware_that_no_node_remembers_under_its_earlier_name() -> anyhow::Result<()> {
+    let Some(link) = Link::new("hardware")? else { return Ok(()) };
+    let operator = link.operator_with_image("--private")?;
+    operator.up(&link, "origin", 1)?;
+    operator.done(&format!("member admit {} --name node-525400000001", NodeKey::generate().node_id()))?;
+    configure(&operator, "52:54:00:00:00:01")?;
+    let messages = operator.refused("config replace n1 52:54:00:00:00:02 cluster --yes --timeout 0")?;
+    ensure!(messages.contains("revoked node-525400000001"), "{messages}");
+    ensure!(messages.contains("has not asked to be admitted"), "{messages}");
+    Ok(())
+}
+
+#[test]
 fn the_replacement_of_a_listed_machine_gets_another_key() -> anyhow::Result<()> {
     const UUID: &str = "4c4c4544-0042-4d10-8056-b4c04f4d373";
     let Some(link) = Link::new("hardware")? else { return Ok(()) };
