@@ -34,8 +34,8 @@ drained.
 You can interrupt the command and run it again. `bootfabric rollout back`
 returns to the earlier program.
 
-An open fabric of an earlier release is then closed. That has no way back, and
-neither has the program of such a fabric.
+If the fabric of an earlier release admits everybody, the command closes it, so
+that it admits only members. After that, you cannot return to the old program.
 
 Example:
   bootfabric upgrade --canary n07 --drain slurm")]
@@ -144,6 +144,7 @@ fn step(session: &Session, request: &mut Upgrade) -> anyhow::Result<Upgrading> {
 fn complete(session: &Session, request: &mut Upgrade, first: &Upgrading) -> anyhow::Result<()> {
     let mut rollout = first.rollout.clone();
     // The first rollout may be that of an earlier upgrade, to another program.
+    // `step` clears `blobs` once it has signed the new builds.
     let mut has_versions_left = !first.versions.is_empty() && request.blobs.is_some();
     while let Some(current) = rollout {
         let ended = wait::until_done(session, &current)?;

@@ -1,6 +1,6 @@
 //! Sets the clock once, before the system's services start. chrony keeps it from then on.
 //!
-//! After a power failure no time server runs yet. The nodes that have booted this machine do, and know the date.
+//! After a power failure no time server runs yet. But the nodes that have booted this machine are up, and know the date.
 
 use std::net::{IpAddr, SocketAddr};
 use std::path::Path;
@@ -24,7 +24,7 @@ const NODE_TIMEOUT: Duration = Duration::from_secs(2);
 const MAX_ANSWER: u64 = 1024;
 /// Seconds by which the clock must be behind the nodes. Their answers have whole seconds.
 const TOLERANCE: u64 = 5;
-/// The start of 2026, in seconds since 1970. An earlier clock has lost its power, and counts only if all have.
+/// The start of 2026, in seconds since 1970. A clock with an earlier time was reset, and counts only if all were.
 const EARLIEST: u64 = 1_767_225_600;
 
 /// Sets the clock from the first of the NTP `servers` that answers, else from nodes. Returns what has happened.
@@ -56,7 +56,7 @@ fn ask_servers(servers: &[String]) -> anyhow::Result<()> {
     programs::run("chronyd", &arguments)
 }
 
-/// Returns the times of the nodes on the kernel command line, in seconds since 1970.
+/// Returns the times of this node's first peers, in seconds since 1970.
 fn ask_nodes() -> Vec<u64> {
     let Ok(config) = NodeConfig::read(Path::new(CONFIG)) else { return Vec::new() };
     let port = config.http_port.unwrap_or(ports::HTTP);

@@ -1,4 +1,4 @@
-//! Finds entries of `scratch` that would erase lasting data at each boot, and do not set `keep`.
+//! Finds entries of `scratch` that would erase a path for persistent data, such as `/home`, at each boot, and do not set `keep`.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -14,7 +14,7 @@ use crate::configuration::text::Texts;
 
 /// Returns a problem for each entry of a `configuration` that needs `keep`, and lacks it. `files` are its files.
 ///
-/// An entry that the `active` configuration has already gets only a note, so that it blocks no other change.
+/// An entry that is already in the `active` configuration gets only a note, so that it blocks no other change.
 pub fn undecided_scratch(
     configuration: &Configuration,
     files: &ConfigurationFiles,
@@ -37,7 +37,7 @@ pub fn undecided_scratch(
     findings
 }
 
-/// Returns the name of each such entry and a path on it, with the names of the layers that may have the entry.
+/// Maps each entry that lacks `keep`, as its name and the path at risk, to the sections that may define it. `""` is `[all]`.
 fn entries_without_keep(configuration: &Configuration) -> BTreeMap<(String, String), Vec<&str>> {
     let mut found = BTreeMap::new();
     if configuration.layers().all(|layer| layer.scratch.is_empty()) {
@@ -46,6 +46,7 @@ fn entries_without_keep(configuration: &Configuration) -> BTreeMap<(String, Stri
     let distributions = configuration.systems.keys().map(|name| (name.as_str(), Os::named(name)));
     let distributions: Vec<_> = [("", Os::default())].into_iter().chain(distributions).collect();
     for kind in configuration.kinds() {
+        // All machines of a kind have the same sections. `None` stands for unlisted machines.
         let machine = kind.machines.first().copied().flatten();
         for (section, os) in &distributions {
             for entry in configuration.system_layer(machine, os).scratch_without_keep() {

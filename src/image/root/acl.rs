@@ -1,13 +1,13 @@
-//! Core: gives a file that loses its access control list a mode with which nobody gains access (acl(5)).
+//! Narrows a file's mode when its access control list (ACL) is dropped, so that nobody gains access (acl(5)).
 //!
-//! With a list, the group bits of a mode are its mask, and not the group's rights. And a user or a group that the
-//! list names may have fewer rights than the file's group, or than everybody else.
+//! With an ACL, the group bits of a mode are its mask, and not the group's rights. And a user or a group that the
+//! ACL names may have fewer rights than the file's group, or than everybody else.
 
 use crate::tar::{attributes, record_value};
 
-/// The extended attributes with the list of a file, and with that of the new files in a directory.
+/// The extended attributes with the access ACL of a file, and with the default ACL of a directory.
 pub(super) const ATTRIBUTES: [&[u8]; 2] = [b"system.posix_acl_access", b"system.posix_acl_default"];
-/// The keys under which tar programs store them as text, and that for the lists of NFSv4.
+/// The pax keys under which tar programs store the access ACL, the default ACL and an NFSv4 ACL as text.
 const KEYS: [&[u8]; 3] = [b"SCHILY.acl.access", b"SCHILY.acl.default", b"SCHILY.acl.ace"];
 
 /// Whom an entry is for.
@@ -21,14 +21,14 @@ enum Tag {
     Others,
 }
 
-/// Whether a member with these `records` has a list.
+/// Whether the pax `records` of a tar entry contain an ACL.
 pub(super) fn has_acl(records: &[u8]) -> bool {
     let attributes = attributes(records);
     ATTRIBUTES.iter().any(|name| attributes.contains_key(*name))
         || KEYS.iter().any(|key| record_value(records, key).is_some())
 }
 
-/// Returns the mode for a member with `mode` and these `records`. An unreadable list leaves rights only to the owner.
+/// Returns the mode for a tar entry with `mode` and these `records`. An unreadable ACL leaves rights only to the owner.
 pub(super) fn narrowed(mode: u32, records: &[u8]) -> u32 {
     let entries = match (attributes(records).get(ATTRIBUTES[0]), record_value(records, KEYS[0])) {
         (Some(bytes), _) => decode(bytes),
@@ -40,6 +40,7 @@ pub(super) fn narrowed(mode: u32, records: &[u8]) -> u32 {
     let mask = entries.iter().find(|(tag, _)| *tag == Tag::Mask).map_or(7, |(_, rights)| *rights);
     let mut group = mask;
     let mut others = 7;
+    // Without the ACL, a named user counts as the group or as others, and the members of a named group as others.
     for (tag, rights) in entries {
         if matches!(tag, Tag::User | Tag::OwningGroup) {
             group &= rights;
@@ -51,7 +52,7 @@ pub(super) fn narrowed(mode: u32, records: &[u8]) -> u32 {
     mode & (0o7700 | (group << 3) | others)
 }
 
-/// Whether a list of NFSv4 takes a right away from somebody.
+/// Whether an NFSv4 ACL takes a right away from somebody.
 fn has_denial(list: &[u8]) -> bool {
     memchr::memmem::find(list, b":deny").is_some()
 }
@@ -60,6 +61,7 @@ fn has_denial(list: &[u8]) -> bool {
 fn decode(bytes: &[u8]) -> Option<Vec<(Tag, u32)>> {
     let (entries, rest) = bytes.strip_prefix(&[2, 0, 0, 0])?.as_chunks::<8>();
     let entry = |[tag, _, rights, ..]: &[u8; 8]| {
+        // Each tag is one bit, in this order.
         let tags = [Tag::Owner, Tag::User, Tag::OwningGroup, Tag::Group, Tag::Mask, Tag::Others];
         Some((*tags.get(tag.trailing_zeros() as usize)?, u32::from(*rights)))
     };

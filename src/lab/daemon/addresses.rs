@@ -1,4 +1,6 @@
-//! The addresses of a lab's hosts and machines. Their families follow the fabric's present configuration.
+//! The addresses of a lab's hosts and machines. The active configuration decides whether they use IPv4, IPv6 or both.
+//!
+//! Topology files and events always identify a host by an IPv4 address. Its IPv6 address is derived from that.
 
 use std::net::Ipv4Addr;
 use std::sync::Arc;
@@ -33,7 +35,7 @@ impl Daemon {
     }
 }
 
-/// Returns the families of the host with this written `address`.
+/// Returns the IP families of the host that has this `address` in the topology file.
 pub(super) fn families_at(configuration: Option<&Configuration>, address: &str) -> Families {
     match (configuration, address.parse::<Ipv4Net>()) {
         (Some(configuration), Ok(ipv4)) => configuration.families_at(ipv4.addr()),
@@ -41,7 +43,7 @@ pub(super) fn families_at(configuration: Option<&Configuration>, address: &str) 
     }
 }
 
-/// Gives an `interface` of a host the IPv6 address that belongs to its written `address`, if there is one.
+/// Gives an `interface` of a host the IPv6 address that belongs to its IPv4 `address`, if there is one.
 /// Its route comes from the router's advertisements.
 pub(super) fn add_ipv6(
     host: &Host,
@@ -51,13 +53,13 @@ pub(super) fn add_ipv6(
 ) -> anyhow::Result<()> {
     if let (Some(prefix), Ok(ipv4)) = (families.prefix(), address.parse::<Ipv4Net>()) {
         let address = prefix.on_link(ipv4.addr()).to_string();
-        // Programs could not bind it during duplicate detection.
+        // Without `nodad`, programs cannot bind the address until duplicate address detection ends.
         host.namespace().ip(&["address", "add", &address, "dev", interface, "nodad"])?;
     }
     Ok(())
 }
 
-/// Returns the address at which programs reach the host or machine that has `address` in files and events.
+/// Returns the address to connect to, for the host or machine that this IPv4 `address` identifies.
 pub(super) fn main_address(configuration: Option<&Configuration>, address: String) -> String {
     match (configuration, address.parse::<Ipv4Addr>()) {
         (Some(configuration), Ok(ipv4)) => configuration.main_address(ipv4).to_string(),

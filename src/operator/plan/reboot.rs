@@ -125,7 +125,7 @@ impl<'a> Reboot<'a> {
         let leaving = names(leaving(view, &self.machines)?);
         ensure!(
             leaving.is_empty(),
-            "an order, a foreign image or the local disk decides the next boot of {leaving}, so no node may report its health. \
+            "a one-time boot, a third-party image or the local disk decides the next boot of {leaving}, so no node may report its health. \
              Leave them out, or use `bootfabric power cycle`"
         );
         Ok(())

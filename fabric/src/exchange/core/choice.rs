@@ -18,12 +18,16 @@ pub(super) struct RequestContext {
     pub(super) limit: u64,
     /// Whether nothing has arrived for a while: then offers and racks do not restrict the choice.
     pub(super) starving: bool,
-    /// Whether to ask only for cells that the crowd cannot supply.
+    /// Whether to ask only for cells that no other downloading node can supply. The neighbour is then a seeder.
     pub(super) is_last_resort: bool,
 }
 
 impl Blob {
-    /// Returns the cells to request from `neighbour`. Marks it as exhausted if it holds nothing that is needed.
+    /// Returns the cells to request from `neighbour`. Marks the neighbour as exhausted if it has none to give.
+    ///
+    /// A super-seeding (`governed`) neighbour is asked for the cells that it has offered. Any other is asked for the
+    /// rarest cell of the first set that has one: the blob's `first` cells, its `early` cells, the cells that this node
+    /// should import for its rack, and all cells. If none has, it is asked for a cell that neighbours hold only in part.
     pub(super) fn choose(&mut self, neighbour: NeighbourId, context: RequestContext) -> Option<Range<u32>> {
         let fetch = self.fetch.as_ref()?;
         let view = self.views.get_mut(&neighbour)?;
@@ -70,6 +74,7 @@ impl Blob {
             if let Some((cell, picker)) = chosen {
                 let cells =
                     picker.stripe_around(cell, |cells| !view.governed && length(cells) <= context.limit);
+                // A neighbour that has `opened` is a seeder too, so it is no reason to spare this one.
                 let supplies = |other: &View| !other.opened && !other.failing && other.cells.has(cell);
                 return (!(context.is_last_resort && self.views.values().any(supplies))).then_some(cells);
             }

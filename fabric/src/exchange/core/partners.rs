@@ -1,12 +1,12 @@
 //! Chooses the *partners* of a fetch: the neighbours with which this node exchanges announcements.
 //!
-//! A few partners fill a link. Each further one costs messages, and delays the others, because a node sends each stripe
+//! A few partners use all bandwidth. Each further one costs messages, and delays the others, because a node sends each stripe
 //! to its partners in turn. So a node sends [`Message::Quiet`] to the other neighbours that fetch the blob. A link is
 //! *quiet* when both of its ends have sent that: neither announces new cells, and they exchange bitfields when it ends.
 //!
 //! Both ends rank a link by the same number, so most links that a node chooses are chosen by the other end too.
 //!
-//! Links to seeders, and to nodes that keep a share, are never quiet. No link is quiet while nothing arrives, or among
+//! Links to seeders, and to nodes that store only a share of the blob, are never quiet. No link is quiet while nothing arrives, or among
 //! racks, whose [imports](super::imports) need every announcement.
 
 use std::collections::BTreeSet;
@@ -79,9 +79,10 @@ impl Core {
         let mut ranked = Vec::new();
         for (&neighbour, view) in &blob.views {
             let Some(peer) = self.peers.get(&neighbour) else { continue };
-            // One that has finished keeps its place, so that the end of a crowd changes no link.
+            // A neighbour that has finished keeps its rank, so that partners do not change as downloads complete.
             let supplies = view.fetching() || view.complete();
             if supplies && !view.failing {
+                // The sum of the two names is the same at both ends of the link.
                 ranked.push((rank(self.name.wrapping_add(name(peer.key)), 0), neighbour, view.fetching()));
             }
         }

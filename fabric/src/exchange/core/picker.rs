@@ -22,7 +22,7 @@ pub(crate) struct Picker<'a> {
     /// A range of cells, and optionally a set: only cells in both are chosen.
     pub(crate) window: Range<u32>,
     pub(crate) only: Option<&'a Bitfield>,
-    /// A second such set.
+    /// A second set that a chosen cell must be in, besides `only`.
     pub(crate) among: Option<&'a Bitfield>,
 }
 

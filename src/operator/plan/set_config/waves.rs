@@ -1,4 +1,4 @@
-//! The machines of `config set --waves`, and what other files mean for waves that are pending.
+//! Chooses the machines of `config set --waves`, and decides what another configuration does to unfinished waves.
 
 use std::collections::{BTreeSet, HashSet};
 
@@ -57,7 +57,7 @@ pub enum Note {
 }
 
 /// Why a reboot would take machines to another system. Their names follow.
-const LEAVING: &str = "an order, a foreign image or the local disk decides the next boot of";
+const LEAVING: &str = "a one-time boot, a third-party image or the local disk decides the next boot of";
 
 /// The waves that a plan signs.
 #[derive(Debug)]
@@ -154,7 +154,8 @@ fn concerned<'a>(
             || changed.contains(&None) && !now.configuration.lists(&machine.name)
             || machine.mac.is_some_and(|mac| macs.contains(&mac))
     };
-    // A policy has proved that nothing changes for other machines, also where a template is too costly for this comparison.
+    // The proposer's policy has checked that only its own groups change. The comparison above may name more machines,
+    // because it counts all those for which a template is too slow to render.
     let concerns = |machine: &Machine| {
         concerns(machine)
             && policy.is_none_or(|policy| policy.covers(&now.configuration, Some(&machine.name)))
@@ -182,7 +183,8 @@ fn undisturbed(
     for machine in chosen {
         let Some(Mac(mac)) = machine.mac else { continue };
         let name = Some(machine.name.as_str()).filter(|name| now.configuration.lists(name));
-        // What a machine has got from other waves is not in the comparison.
+        // The comparison starts from the active configuration. A machine in unfinished waves may have another one, so it
+        // counts only if those waves restart nothing on it either.
         let has_active = match pending.as_ref().filter(|waves| waves.number_of(mac).is_some()) {
             Some(waves) => waves.undisturbed.contains(&mac),
             None => machine.configured == generation,
@@ -242,8 +244,8 @@ fn note_reboots(planner: &mut Planner<'_>, chosen: &[&Machine], [now, next]: [&C
     planner.note_all(behind.any().map(Note::BootOtherVersion));
 }
 
-/// Warns that other files end the pending waves. With `--no-undo`, refuses to end those of another key.
-/// `at_once` says that all machines get the other files without waves.
+/// Warns that another configuration ends the unfinished waves. With `--no-undo`, refuses to end those of another key.
+/// `at_once` says that all machines get that configuration without waves.
 pub(super) fn note_pending(
     planner: &mut Planner<'_>,
     options: &Options,
@@ -295,7 +297,7 @@ pub(super) fn take_back(
     }
     note_pending(planner, options, false)?;
     let known = select(&view.rollouts, Some(Scope::Waves.text()))?;
-    // A way back that is done has no turn left.
+    // If a rollback of the waves has finished, no machine needs a turn.
     let wanted = options.waves.as_ref().filter(|_| !(known.rollout.is_back() && known.is_over()));
     let (rollout, after_signing) = match wanted {
         Some(wanted) => {

@@ -42,7 +42,7 @@ pub(super) struct Fleet<'a> {
 }
 
 impl<'a> Fleet<'a> {
-    /// Sorts the machines for these `switches`. Those that are `without_further_turn` get no turn.
+    /// Sorts the machines for these `switches`. Those in `without_further_turn` are left out.
     pub(super) fn of(
         view: &'a View<'_>,
         switches: &[Switch],
