@@ -84,7 +84,7 @@ fn paste(page: &Page, script: &str) -> Option<String> {
         user.write(&format!("blocks/{number:03}"), &block.text);
     }
     user.write("page.sh", script);
-    let terminal = "yes | timeout 600 script -qec 'bash -e page.sh' /dev/null";
+    let terminal = "yes | head -n 50 | timeout 600 script -qec 'bash -e page.sh' /dev/null";
     let output = user.other(Path::new("/bin/sh")).args(["-c", terminal]).output().unwrap();
     user.run(&["lab", "destroy"]);
     (!output.status.success()).then(|| format!("{}:\n{}", page.name, String::from_utf8_lossy(&output.stdout)))
