@@ -98,7 +98,8 @@ soak='
 /usr/share/doc/python3-venv            python3-venv      a Python environment for sushy-tools
 lintian                                lintian           checking the .deb
 rpm2cpio                               rpm2cpio          unpacking the .rpm
-git                                    git               a repository for cargo install
+git                                    git               a repository for cargo install, and one for CI
+jq                                     jq                the commands of the manual
 mcopy                                  mtools            a disk that UEFI starts
 xorriso                                xorriso           an ISO image
 bsdtar                                 libarchive-tools  unpacking it
