@@ -2,7 +2,7 @@
 //!
 //! A probe is a DISCOVER for the node's own interface, with the vendor class `VENDOR_CLASS` and the fabric in the
 //! vendor options. The site's server offers an address as to any client; a node of another fabric answers without an
-//! address. A node of the same fabric answers only in proxy mode, and names the site's DHCP server ([`SiteServerNotice`]).
+//! address. A node of the same fabric answers only in proxy mode, and names the site's DHCP server (`SiteServerNotice`).
 //! A node in mode auto *yields* when it finds that server: it stops assigning addresses, and changes to proxy mode.
 //!
 //! All other replies of a node carry a mark of its fabric.
