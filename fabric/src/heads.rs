@@ -1,4 +1,4 @@
-//! Core: the table of signed [heads](crate::trust::Head), which all nodes of a fabric have in common.
+//! The table of signed [heads](crate::trust::Head), which all nodes of a fabric have in common.
 //!
 //! Of several heads with one name the one with the highest generation wins. If two operators sign the same generation
 //! at once, a withdrawal wins, else the higher hash. So all nodes end with the same table, whatever the order,

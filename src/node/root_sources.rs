@@ -1,4 +1,4 @@
-//! Core: which nodes to ask for a root, and in which order.
+//! Decides which nodes to ask for a root, and in which order.
 
 use fabric::id::NodeId;
 use fabric::swarm::MemberInfo;

@@ -1,4 +1,4 @@
-//! Core: what a machine boots next, and why.
+//! Decides what a machine boots next, and why.
 //!
 //! [`Chooser::next_boot`] is the only place that decides this. Boot scripts, `explain` and the commands all ask it. The
 //! first of these that applies counts: an order to boot once, a version that the configuration pins, the newest rollout

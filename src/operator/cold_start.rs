@@ -1,4 +1,4 @@
-//! Core: what each machine would get if all power failed now.
+//! Computes what each machine would get if all power failed now.
 //!
 //! The machines are their own boot servers, so a fabric can look well and be unable to start again. [`ColdStart`] is the
 //! only place that finds this out, and the only definition of "in use". Every command that signs asks it before and after

@@ -1,4 +1,4 @@
-//! Core: whether a [`Policy`] allows a [`Plan`].
+//! Decides whether a [`Policy`] allows a [`Plan`].
 //!
 //! It judges the heads that the approver is about to publish, and what they mean for machines. It does not matter which
 //! command or which files have led to them. Each kind of head that it does not name is refused.

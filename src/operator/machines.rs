@@ -1,4 +1,4 @@
-//! Core: a machine, as far as the rules of commands need to know it. A node derives it from its assessment.
+//! A machine, as far as the rules of commands need to know it. A node derives it from its assessment.
 
 use std::collections::HashSet;
 use std::net::Ipv4Addr;

@@ -1,4 +1,4 @@
-//! Core: which of a fabric's heads are of no use any more.
+//! Finds which of a fabric's heads are of no use any more.
 
 use std::collections::HashSet;
 

@@ -1,4 +1,4 @@
-//! Core: what a command would sign, and what that does to machines.
+//! Computes what a command would sign, and what that does to machines.
 //!
 //! [`plan`] is a function of a [`View`] and a [`Request`]. It publishes nothing, prints nothing and reads no clock.
 //! Only it makes a [`Plan`], and every plan has compared the [cold start](crate::cold_start) before and after its heads.

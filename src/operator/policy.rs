@@ -1,4 +1,4 @@
-//! Core: what a proposer without a key may change.
+//! Describes what a proposer without a key may change.
 //!
 //! A policy first refuses the requests that it can never allow. What the others would sign goes to the [judge](crate::judge).
 //! In a configuration, it refuses each section and each file that it does not name.

@@ -1,4 +1,4 @@
-//! Core: the node keys that an operator has revoked.
+//! The node keys that an operator has revoked.
 //!
 //! A withdrawn membership has only a name, and a machine can report any name. So a head `revoked-node/ID` records
 //! the key, until an operator admits that key again. Nodes ignore the records of such a key.

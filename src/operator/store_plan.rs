@@ -1,4 +1,4 @@
-//! Core: decides what a store fetches, keeps and deletes, in memory, on a machine's disk and on an operator's computer.
+//! Decides what a store fetches, keeps and deletes, in memory, on a machine's disk and on an operator's computer.
 //!
 //! [`plan`] judges only the releases and roots that its facts list. A deleted release loses those of its blobs that
 //! nothing else keeps. A root has a verdict of its own, because only few nodes keep the root of a release in use.

@@ -1,4 +1,4 @@
-//! Core: archives, which compact many obsolete heads into one signed list.
+//! Archives, which compact many obsolete heads into one signed list.
 //!
 //! A withdrawn name must stay known for ever, because a disk that was off for years still has the head that it has
 //! withdrawn. The head `archive/ID` lists hundreds of such names under one signature, each in about 25 bytes. A table

@@ -1,4 +1,4 @@
-//! Core: merges the heads that one command signed.
+//! Merges the heads that one command signed.
 
 use super::HeadError;
 use crate::trust::{DatedHead, Head, Signed};

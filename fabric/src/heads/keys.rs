@@ -1,4 +1,4 @@
-//! Core: the operator keys of a fabric, and their revocation.
+//! The operator keys of a fabric, and their revocation.
 //!
 //! Two kinds of heads count only if the root key signed them: `key/ID/NAME` lists an operator key, and `revoked/ID`
 //! revokes one for ever. A table with a revocation holds no head of that key, whichever arrived first. So that the

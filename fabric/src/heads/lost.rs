@@ -1,4 +1,4 @@
-//! Core: tracks conflicts between heads. A head is *lost* if another one won whose signer did not know it.
+//! Tracks conflicts between heads. A head is *lost* if another one won whose signer did not know it.
 //!
 //! The winner is in force, on nodes of all releases. The table keeps the loser beside it until an operator signs a head
 //! that replaces both. Whether a head is lost depends only on the two heads, so all tables come to the same result.

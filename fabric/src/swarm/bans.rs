@@ -1,4 +1,4 @@
-//! Core: a bounded map of nodes whose entries expire. Used for bans, and for nodes that were already reported.
+//! A bounded map of nodes whose entries expire. Used for bans, and for nodes that were already reported.
 
 use std::collections::{BTreeMap, HashMap};
 use std::time::{Duration, Instant};

@@ -1,4 +1,4 @@
-//! Core: decides which addresses to dial, and when.
+//! Decides which addresses to dial, and when.
 //!
 //! Addresses come from the operator or the boot script (first peers), from members and from mDNS. While there are fewer
 //! peers than wanted, the policy dials known addresses in an order that differs from node to node without randomness:

@@ -1,4 +1,4 @@
-//! Core: shares bounded tables among addresses, so that one machine with many keys cannot keep the others out.
+//! Shares bounded tables among addresses, so that one machine with many keys cannot keep the others out.
 //!
 //! Two rules. Permits that become free within seconds (handshakes, requests) are [`Permits`]: an address may take as many
 //! as are still free, so half of them at most, and others always find some. Long-lived entries (peers, known addresses)

@@ -1,4 +1,4 @@
-//! Core: extends a node's timeouts while the node itself is overloaded.
+//! Extends a node's timeouts while the node itself is overloaded.
 //!
 //! A node that gets no processor time reads answers late, and would blame its peers. Their refutations and new connections
 //! then add to the load. So its timeouts grow with its own delays, as in Lifeguard (Dadgar, Phillips, Currey, DSN-W 2018).

@@ -1,4 +1,4 @@
-//! Core: the table of members, which all nodes replicate.
+//! The table of members, which all nodes replicate.
 //!
 //! It follows the rules of SWIM (Das, Gupta, Motivala, DSN 2002). The revision of a signed description is the
 //! incarnation number: a higher one replaces all that is known about its node, and for one revision the [`State`] only

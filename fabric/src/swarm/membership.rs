@@ -1,4 +1,4 @@
-//! Core: keeps the list of live members, and decides whom to dial.
+//! Keeps the list of live members, and decides whom to dial.
 //!
 //! This module joins the [table of members](super::members), the [watch](super::watch) over the peers, and the
 //! [dial policy](super::dial). Each node answers for the member that follows it in the ring of ids, its successor: the

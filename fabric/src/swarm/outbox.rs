@@ -1,4 +1,4 @@
-//! Core: the messages that wait to be sent to one peer.
+//! The messages that wait to be sent to one peer.
 //!
 //! There are two queues. *Control* frames (pings, heads, records) are encoded and go first. *Exchange* messages
 //! wait as values, so that they can be merged while a peer is slow: runs join the last message of the same kind about

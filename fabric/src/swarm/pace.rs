@@ -1,4 +1,4 @@
-//! Core: a token bucket that limits how many messages a peer sends.
+//! A token bucket that limits how many messages a peer sends.
 
 use std::time::{Duration, Instant};
 

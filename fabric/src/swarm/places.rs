@@ -1,4 +1,4 @@
-//! Core: decides which connections become peers.
+//! Decides which connections become peers.
 //!
 //! If there are two connections to one node (both dialled at once, or it restarted), both ends make the same choice: the
 //! newer one if the older has existed for a while, else the one that the node with the lower id dialled.

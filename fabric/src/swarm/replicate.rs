@@ -1,4 +1,4 @@
-//! Core: replicates a table to all nodes.
+//! Replicates a table to all nodes.
 //!
 //! There are three such [tables](Replicated): signed heads, members, and the records of machines. A node sends a new item
 //! to all its neighbours within [`BATCH`]. They pass it on to those of their neighbours that

@@ -1,4 +1,4 @@
-//! Core: finds *twins*, other running nodes with this node's key, and decides which of them stays in the fabric.
+//! Finds *twins*, other running nodes with this node's key, and decides which of them stays in the fabric.
 //!
 //! A peer keeps one connection for each key, so twins displace each other everywhere. A description with this node's key
 //! and another address is only a hint, because an earlier run may have signed it. The proof is a handshake with that

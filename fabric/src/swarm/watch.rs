@@ -1,4 +1,4 @@
-//! Core: notices dead peers, with few wake-ups.
+//! Notices dead peers, with few wake-ups.
 //!
 //! A machine that loses power sends nothing, so a node must ping its peers. Each ping wakes two machines, which
 //! disturbs their jobs. So a node *watches* only the peers that follow it in the ring of node ids. If an answer is late,

@@ -1,4 +1,4 @@
-//! Core: which earlier decisions about its name a head replaces.
+//! Records which earlier decisions about its name a head replaces.
 //!
 //! A head's generation says only which of two heads wins. Its history says whether the winner's signer knew the loser.
 

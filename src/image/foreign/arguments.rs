@@ -1,4 +1,4 @@
-//! Core: checks the arguments of a foreign image, and mends those that were written for another loader.
+//! Checks the arguments of a foreign image, and mends those that were written for another loader.
 
 use std::path::{Path, PathBuf};
 

@@ -1,4 +1,4 @@
-//! Core: finds the files that an iPXE script or a GRUB configuration names, and that its image lacks.
+//! Finds the files that an iPXE script or a GRUB configuration names, and that its image lacks.
 
 use anyhow::{Context, ensure};
 use model::foreign::Manifest;

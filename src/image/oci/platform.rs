@@ -1,4 +1,4 @@
-//! Core: chooses among the variants of a container image, such as amd64/v2 and amd64/v3.
+//! Chooses among the variants of a container image, such as amd64/v2 and amd64/v3.
 //!
 //! Unless the operator names one, the variant with the lowest level is taken, because most processors run it.
 

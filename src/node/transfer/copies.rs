@@ -1,4 +1,4 @@
-//! Core: finds the nodes that report a copy of an image's root. The root of a foreign image holds its files.
+//! Finds the nodes that report a copy of an image's root. The root of a foreign image holds its files.
 //!
 //! A node says in its description whether it has the root that it runs, so the machines of an image cost no records. For
 //! any other root it writes a record. Only a few nodes keep such a root.

@@ -1,4 +1,4 @@
-//! Core: which node a [direct](super::direct) download asks next.
+//! Decides which node a [direct](super::direct) download asks next.
 //!
 //! It stays with the node that answered last, as long as that is listed. Otherwise it follows the order of the list, and
 //! leaves out nodes that have failed lately.

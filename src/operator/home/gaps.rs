@@ -1,4 +1,4 @@
-//! Core: finds the objects and blobs that a fabric's heads refer to, and that a store or a backup lacks.
+//! Finds the objects and blobs that a fabric's heads refer to, and that a store or a backup lacks.
 
 use std::collections::{BTreeMap, BTreeSet, HashSet};
 

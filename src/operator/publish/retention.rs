@@ -1,4 +1,4 @@
-//! Core: how many versions a fabric keeps.
+//! Decides how many versions a fabric keeps.
 //!
 //! The head `keep` has the number for all images in its note, and `keep/IMAGE` that for one. Only operators' computers
 //! read them: machines see ordinary removals.

@@ -1,4 +1,4 @@
-//! Core: chooses the NIC to boot over, if several have a lease and the firmware has named none.
+//! Chooses the NIC to boot over, if several have a lease and the firmware has named none.
 //!
 //! Another cabled NIC may belong to a storage network with its own DHCP server, or to the same switch. In the second
 //! case the configuration knows the machine by one NIC, and a node gives only that NIC a name.

@@ -1,4 +1,4 @@
-//! Core: chooses one of two routes to a peer, from the results of requests and the time. Without I/O.
+//! Chooses one of two routes to a peer, from the results of requests and the time. Without I/O.
 //!
 //! Requests take the first route while it answers; a refusal is an answer too. When it fails, the same request
 //! continues over the second route, and later ones take that at once. Meanwhile the first route is probed after growing

@@ -1,4 +1,4 @@
-//! Core: decides which connections a fabric admits; [`AdmissionControl`] shares the state between the tasks
+//! Decides which connections a fabric admits; [`AdmissionControl`] shares the state between the tasks
 //! that set up connections, the driver and the handles.
 //!
 //! In the [handshake](super::handshake) each end sends its membership and decides about the other. If both accept, both

@@ -1,4 +1,4 @@
-//! Core: lists the machines that ask to be admitted, for an operator.
+//! Lists the machines that ask to be admitted, for an operator.
 //!
 //! The list is bounded in total and per address, so that one machine with many keys does not hide the others. A
 //! machine that has not asked for [`HOLD`] is removed. Only the key and the IP address of an entry are proven.

@@ -1,4 +1,4 @@
-//! Core: how many records each author has, and which record is evicted when the table is full.
+//! Tracks how many records each author has, and which record is evicted when the table is full.
 //!
 //! The author with the most records loses one, of the topic that comes first in the order of eviction. The last topic
 //! of that order is *protected*: its records are counted apart, and stay unless they fill more than their part.

@@ -1,4 +1,4 @@
-//! Core: finds the records of different authors that describe the same thing, and decides which are obsolete.
+//! Finds the records of different authors that describe the same thing, and decides which are obsolete.
 //!
 //! Only the record of a dead author is ever obsolete. So nobody can remove that of a live node by a claim.
 

@@ -1,4 +1,4 @@
-//! Core: the table of records, a state-based CRDT with a bound.
+//! The table of records, a state-based CRDT with a bound.
 //!
 //! For each author, topic and key, the record with the highest revision is the current one. The table drops and
 //! refuses [obsolete](super::rivals) records of dead authors. Each author has a [share](super::authors) of the table: if

@@ -1,4 +1,4 @@
-//! Core: which nodes keep a root that they do not run, and when a node may delete its copy.
+//! Decides which nodes keep a root that they do not run, and when a node may delete its copy.
 //!
 //! All nodes put those that have room into the same order: machines before operators' computers, which may leave, holders before
 //! other nodes, and then by a hash. The first [`REPLICAS`] keep the root. So a node that joins moves no copy, and a new

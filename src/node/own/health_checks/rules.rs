@@ -1,4 +1,4 @@
-//! Core: decides when the health checks run again, and which of their results other nodes learn.
+//! Decides when the health checks run again, and which of their results other nodes learn.
 
 use std::path::Path;
 use std::time::{Duration, Instant};

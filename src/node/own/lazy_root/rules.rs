@@ -1,4 +1,4 @@
-//! Core: when a root is mounted before it is complete, and which nodes its reader may ask.
+//! Decides when a root is mounted before it is complete, and which nodes its reader may ask.
 
 use std::time::Duration;
 

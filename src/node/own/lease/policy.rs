@@ -1,4 +1,4 @@
-//! Core: decides whose DHCP answers a machine follows.
+//! Decides whose DHCP answers a machine follows.
 
 use std::net::Ipv4Addr;
 

@@ -1,4 +1,4 @@
-//! Core: notices that machines take leases from this node, and that no request for a boot script follows.
+//! Notices that machines take leases from this node, and that no request for a boot script follows.
 //!
 //! The probes of `firewall` begin as outgoing packets, so they miss the NAT of incoming ones.
 

@@ -1,4 +1,4 @@
-//! Core: when a change is undone, and when it is applied again.
+//! Decides when a change is undone, and when it is applied again.
 //!
 //! A [`Trial`] watches one change. If the machine loses its peers, the trial withholds the entries of that change. If the
 //! peers then return, the change was at fault, and stays undone. If they do not, it is applied again.

@@ -1,4 +1,4 @@
-//! Core: decides whether rebooting a machine for a rollout would lose the last copy of a root, which is in its memory.
+//! Decides whether rebooting a machine for a rollout would lose the last copy of a root, which is in its memory.
 
 use fabric::id::NodeId;
 use fabric::swarm::MemberInfo;

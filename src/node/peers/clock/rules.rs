@@ -1,4 +1,4 @@
-//! Core: decides whether a clock is far from most others. A *lead* is the seconds by which it is ahead of another.
+//! Decides whether a clock is far from most others. A *lead* is the seconds by which it is ahead of another.
 
 /// Seconds by which a clock must differ. Kerberos and MUNGE refuse at five minutes, and clocks without NTP drift by
 /// seconds a day.

@@ -1,4 +1,4 @@
-//! Core: combines what all nodes report into the faults of each machine.
+//! Combines what all nodes report into the faults of each machine.
 
 use std::collections::{BTreeMap, HashSet};
 

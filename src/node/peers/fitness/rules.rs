@@ -1,4 +1,4 @@
-//! Core: decides whether a node boots machines.
+//! Decides whether a node boots machines.
 //!
 //! A node steps back only for a node that is strictly less harmed. So the least harmed nodes of a subnet serve whatever
 //! the others announce, and sick nodes cannot take turns at stepping back.

@@ -1,4 +1,4 @@
-//! Core: tracks a machine's uptime, and detects reboot loops.
+//! Tracks a machine's uptime, and detects reboot loops.
 //!
 //! A machine remembers nothing across a reboot, so its state carries the count. No wall clock takes part.
 

@@ -1,4 +1,4 @@
-//! Core: decides which marks on machines a boot has ended.
+//! Decides which marks on machines a boot has ended.
 //!
 //! A node that leaves a running fabric misses its boots. If the fabric has lost its records when the node returns,
 //! the node cannot tell which marks have ended. It then treats all of them as ended: a false alert is better than a

@@ -1,4 +1,4 @@
-//! Core: decides which members a node probes for reachability, when, and what the results mean.
+//! Decides which members a node probes for reachability, when, and what the results mean.
 
 use std::net::Ipv4Addr;
 use std::time::Duration;

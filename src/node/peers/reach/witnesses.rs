@@ -1,4 +1,4 @@
-//! Core: combines the reachability reports of several nodes, and chooses who probes a suspect node again.
+//! Combines the reachability reports of several nodes, and chooses who probes a suspect node again.
 //!
 //! A tester that filters its own traffic finds every neighbour blocked. So its report alone takes no node out of
 //! service: other nodes see the report, and test the suspect too.

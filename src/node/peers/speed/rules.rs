@@ -1,4 +1,4 @@
-//! Core: decides when a node has its upload speed measured, and whether the measurements show that it is slow.
+//! Decides when a node has its upload speed measured, and whether the measurements show that it is slow.
 //!
 //! A low rate alone proves nothing: the client may be slow, or all links are. So witnesses compare the node with
 //! other nodes, and all that leaves its interface counts for it, because a crowd or a job may share the link.

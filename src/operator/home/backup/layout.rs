@@ -1,4 +1,4 @@
-//! Core: decides which chunks of a blob a backup stores, and which it has already.
+//! Decides which chunks of a blob a backup stores, and which it has already.
 //!
 //! The writer and the reader derive that from the indexes alone, so the file needs no table for it.
 

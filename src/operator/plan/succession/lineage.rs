@@ -1,4 +1,4 @@
-//! Core: which machines and groups of two configurations are the same, whatever their names are.
+//! Finds which machines and groups of two configurations are the same, whatever their names are.
 
 use std::collections::{BTreeMap, BTreeSet, HashMap, HashSet};
 

@@ -1,4 +1,4 @@
-//! Core: decides whether faults have destroyed all copies of an image, or the fabric has lost it.
+//! Decides whether faults have destroyed all copies of an image, or the fabric has lost it.
 
 use std::collections::{BTreeMap, BTreeSet};
 
