@@ -103,7 +103,8 @@ fn a_person_and_a_pipeline_keep_the_rules_of_each_group_and_end_no_job() {
     lab.done("exec origin --within 3m -- sh -c 'bootfabric rollout status | grep \"5 of 6 healthy\"'");
     lab.done("exec origin --within 1m -- sh -c 'bootfabric rollout status | grep \"c2.*job 4711\"'");
     lab.done(&format!("exec c2 -- rm {JOB}"));
-    lab.done("exec origin --within 3m -- bootfabric rollout finish --yes");
+    lab.done("exec origin --within 3m -- sh -c 'bootfabric rollout status | grep \"6 of 6 healthy\"'");
+    lab.done("exec origin -- bootfabric rollout finish --yes");
     check_turns(&take_log(&lab));
 
     propose("rollout start minimal@3");

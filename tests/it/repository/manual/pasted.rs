@@ -98,7 +98,9 @@ fn the_commands_of_each_page_work_when_they_are_pasted() {
     }
     let notes = AllNotes::read();
     let only = std::env::var("PAGE").unwrap_or_default();
-    let queue = Mutex::new(guides().into_iter().filter(|page| page.name.contains(&only)));
+    let pages: Vec<_> = guides().into_iter().filter(|page| page.name.contains(&only)).collect();
+    assert!(!pages.is_empty(), "no page has `{only}` in its path");
+    let queue = Mutex::new(pages.into_iter());
     let next = || queue.lock().unwrap().next();
     let follow_pages = || -> Vec<String> {
         std::iter::from_fn(next).filter_map(|page| paste(&page, &notes.script(&page)?)).collect()
