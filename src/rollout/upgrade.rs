@@ -10,25 +10,33 @@
 //! unable       └───────┘  └──→  returned  ←  failed  ←────┘     failed, with an alarm
 //! ```
 //!
-//! Each way out of a step that is down leads through the resume command. `config` has what differs in the turn of a
-//! configuration, and `handover` in that of a node that changes its program without a reboot.
+//! This file has the way from the queue to the reboot, and `health` the checks after it. Each way out of a step that is
+//! down leads through the resume command, in `resume`. `config` has what differs in the turn of a configuration, and
+//! `handover` in that of a node that changes its program without a reboot.
+//!
+//! Machines take their turns by *round*, and then by their place in the list. A busy machine moves to the next round. One
+//! that could not take part at first goes in the last round, because the others have not counted it.
+//!
+//! An *alarm* is the failure of a machine that is in service. It stops the rollout, until `rollout resume` raises
+//! [`Rollout::resumed`] above the number in the alarm.
 
 mod config;
 mod driver;
 mod handover;
+mod health;
+mod persisted;
+mod resume;
 #[cfg(test)]
 mod tests;
 
 use std::ops::ControlFlow::{self, Break, Continue};
 use std::time::Duration;
 
-use serde::{Deserialize, Serialize};
-
-use self::config::ConfigMemory;
 use crate::step::LAST_ROUND;
 use crate::turn::WaitReason;
-use crate::{Action, Baseline, HealthCriterion, Kind, Progress, RestartBy, Rollout, State, Step, Summary};
+use crate::{Action, Baseline, HealthCriterion, Kind, Progress, RestartBy, Rollout, State, Step};
 pub use driver::{Applied, Failure, LastCopy, Next, Observation, Outcome, Reboot, Task, TrialState};
+pub use persisted::{PersistedState, Trouble};
 
 /// First pause after a task has failed, or the machine was busy. It doubles up to [`LONGEST_PAUSE`].
 pub(crate) const FIRST_PAUSE: Duration = Duration::from_secs(2);
@@ -37,146 +45,13 @@ pub(crate) const LONGEST_PAUSE: Duration = Duration::from_secs(300);
 const TRIAL_PAUSE: Duration = Duration::from_secs(2);
 /// Longest pause between health checks during the soak time.
 pub(crate) const SOAK_PAUSE: Duration = Duration::from_secs(10);
-/// How often a replaced rollout's resume command may fail before the machine uses that of the current one.
-const RESUME_ATTEMPTS: u32 = 3;
-/// The reason of a machine whose node has begun one drain more than [`MOST_DRAINS`] times.
+/// The reason of a machine whose node has restarted [`MOST_DRAINS`] times during one drain.
 const KEEPS_RESTARTING: &str = "its node restarts again and again: see `journalctl -u bootfabric`";
 const MOST_DRAINS: u32 = 4;
 /// Why a machine is not healthy before the node has examined its system.
 const NOT_APPLIED: &str = "its configuration is not applied yet";
 /// Maximum length of a reason, in characters.
 const MAX_REASON: usize = 120;
-
-/// The kind of a machine's reason, where a rule depends on it. Nodes send it to each other: add variants at the end.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
-#[serde(rename_all = "kebab-case")]
-pub enum Trouble {
-    /// The drain command has failed.
-    DrainFailed,
-    /// The resume command fails.
-    ResumeFails,
-    /// The machine has its turn, and waits because of a [`LastCopy`].
-    LastCopy,
-    /// The machine's node restarts again and again during the drain.
-    KeepsRestarting,
-    /// A health check fails, and the machine still has time to pass it.
-    CheckFails,
-}
-
-/// What must survive a restart of the node.
-#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub struct PersistedState {
-    /// The step that the machine publishes.
-    pub step: Step,
-    /// The failure that the machine publishes; empty if there is none.
-    pub why: String,
-    #[serde(default)]
-    trouble: Option<Trouble>,
-    /// The message of the last health check of this step, if that check has failed.
-    #[serde(skip)]
-    failed_check: Option<String>,
-    /// Why the machine's last drain was busy, until another one ends. That is no failure.
-    #[serde(default, skip_serializing_if = "String::is_empty")]
-    pub busy: String,
-    /// What did not work when the machine's turn began; `None` if that is not known, or no check needs it.
-    #[serde(default)]
-    pub baseline: Option<Baseline>,
-    /// Whether the machine has booted since it was drained.
-    has_rebooted: bool,
-    /// Whether the node hands over in this turn, so that the machine is neither drained nor rebooted.
-    #[serde(default)]
-    pub is_handover: bool,
-    /// How many processes have continued the present drain, or step of a handover. Each of them begins its time again.
-    #[serde(default)]
-    restarts: u32,
-    /// Set while the machine returns to service.
-    exit: Option<Exit>,
-    #[serde(default)]
-    config: ConfigMemory,
-}
-
-impl PersistedState {
-    /// Returns the memory of a machine that has just booted, from what other nodes know.
-    #[must_use]
-    pub fn after_boot(step: Step, why: String, baseline: Option<Baseline>) -> Self {
-        Self {
-            step,
-            why,
-            trouble: None,
-            failed_check: None,
-            busy: String::new(),
-            baseline,
-            has_rebooted: true,
-            is_handover: false,
-            restarts: 0,
-            exit: None,
-            config: ConfigMemory::default(),
-        }
-    }
-
-    /// Whether the machine has its turn, and waits because of a [`LastCopy`].
-    #[must_use]
-    pub fn waits_for_copy(&self) -> bool {
-        self.step.state == State::Staged && self.trouble == Some(Trouble::LastCopy)
-    }
-
-    /// Returns the reason that the machine publishes, with its kind.
-    #[must_use]
-    pub fn reason(&self) -> (&str, Option<Trouble>) {
-        match &self.failed_check {
-            Some(message) if self.why.is_empty() => (message, Some(Trouble::CheckFails)),
-            _ => (&self.why, self.trouble),
-        }
-    }
-
-    fn set_reason(&mut self, why: &str, trouble: Option<Trouble>) {
-        self.why = why.chars().take(MAX_REASON).collect();
-        self.trouble = trouble;
-    }
-
-    /// Returns the memory that a task passes to the next boot when it loads a kernel.
-    #[must_use]
-    pub fn after_kexec(&self) -> Self {
-        let baseline = self.baseline.clone();
-        let memory = match self.step.state {
-            State::Failed => Self::after_boot(self.step, self.why.clone(), baseline),
-            _ => Self::after_boot(self.step.with(State::Starting), String::new(), baseline),
-        };
-        memory.with_candidate(self.candidate())
-    }
-
-    /// Returns why the machine is not healthy yet, if a part that worked before its turn does not work.
-    fn missing_part(&self, rollout: &Rollout, seen: &Observation<'_>) -> Option<String> {
-        match rollout.proof() {
-            HealthCriterion::Booted => {
-                let baseline = self.baseline.as_ref()?;
-                match seen.broken {
-                    Some(broken) => baseline.missing(broken),
-                    None => Some(NOT_APPLIED.to_owned()),
-                }
-            }
-            HealthCriterion::Applied => self.missing_step(seen),
-        }
-    }
-
-    /// Returns why the machine fails its soak time. A starting part has not failed: a configuration change may restart it.
-    fn failed_part(&self, rollout: &Rollout, seen: &Observation<'_>) -> Option<String> {
-        match rollout.proof() {
-            HealthCriterion::Booted => self.baseline.as_ref()?.failed(seen.broken.unwrap_or_default()),
-            HealthCriterion::Applied => self.new_problem(seen),
-        }
-    }
-}
-
-/// The resume command that a machine runs, and what it reports afterwards.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-struct Exit {
-    by: Summary,
-    step: Step,
-    why: String,
-    #[serde(default)]
-    trouble: Option<Trouble>,
-}
 
 /// The upgrade of one machine. Times are durations since any fixed moment.
 #[derive(Debug)]
@@ -313,12 +188,12 @@ impl Upgrade {
                 Healthy | Settled => Break(Next::Idle),
             };
         }
-        let is_leaving = !self.memory.has_rebooted || rollout.restart == RestartBy::External;
+        let awaits_reboot = !self.memory.has_rebooted || rollout.restart == RestartBy::External;
         match (step.state, rollout.number_of(seen.mac)) {
             (Waiting | Staged | Unable, Some(me)) if !is_finished => self.queue(progress, me, seen),
             (Waiting | Staged | Unable | Returned, _) => Break(Next::Idle),
             (Draining, Some(me)) => self.go_down(progress, me, seen, Self::restart),
-            (Restarting, Some(me)) if is_leaving => self.go_down(progress, me, seen, Self::restart),
+            (Restarting, Some(me)) if awaits_reboot => self.go_down(progress, me, seen, Self::restart),
             (Starting, Some(me)) if !self.memory.has_rebooted => {
                 self.go_down(progress, me, seen, Self::restart)
             }
@@ -333,7 +208,7 @@ impl Upgrade {
                     _ => format!("the machine came back with version {}", seen.runs),
                 };
                 if step.is_down() {
-                    self.leave(step.with(Returned), &why, seen)
+                    self.return_to_service(step.with(Returned), &why, seen)
                 } else {
                     self.enter(Returned, &why)
                 }
@@ -354,7 +229,7 @@ impl Upgrade {
                 _ if seen.runs == rollout.to => self.try_version(rollout, seen),
                 _ => self.enter(State::Failed, &format!("the rollout of {} was replaced", seen.runs)),
             },
-            _ => self.leave(step.with(State::Staged), "", seen),
+            _ => self.return_to_service(step.with(State::Staged), "", seen),
         }
     }
 
@@ -436,7 +311,7 @@ impl Upgrade {
         match progress.veto(me) {
             // Somebody may be about to reboot it, and relies on the drain.
             Some(WaitReason::Held | WaitReason::Alarm) if is_external && step.state == State::Restarting => {}
-            Some(_) => return self.leave(step.with(State::Staged), "", seen),
+            Some(_) => return self.return_to_service(step.with(State::Staged), "", seen),
             None => {}
         }
         if step.state == State::Draining && !self.is_drained {
@@ -451,6 +326,7 @@ impl Upgrade {
         let step = self.memory.step;
         let (how, note) =
             if rollout.soft { self.load_soft()? } else { (self.load(rollout, &rollout.to)?, String::new()) };
+        // `Starting` means that the machine has the new kernel. Firmware loads it later, and a neighbour then reports that.
         let state = if how == Reboot::Firmware { State::Restarting } else { State::Starting };
         if step.state != state {
             self.memory.has_rebooted = false;
@@ -464,7 +340,7 @@ impl Upgrade {
         let why = self.reboot(how)?;
         match rollout.kind {
             Kind::Upgrade | Kind::Back | Kind::Reboot { .. } | Kind::Withdrawn { .. } => {
-                self.leave(step.with(State::Returned), &why, seen)
+                self.return_to_service(step.with(State::Returned), &why, seen)
             }
             // The machine has applied a part of the change already.
             Kind::Config { .. } => self.give_up(rollout, &why, seen),
@@ -492,13 +368,13 @@ impl Upgrade {
             }
             Err(Failure::Busy | Failure::BusyBecause(_)) => {
                 let round = if step.round < LAST_ROUND - 1 { step.round + 1 } else { step.round };
-                self.leave(Step { round, ..step.with(State::Staged) }, "", seen)?;
+                self.return_to_service(Step { round, ..step.with(State::Staged) }, "", seen)?;
                 self.busy_until = self.now + pause(step.round.into());
                 self.resumed = rollout.resumed;
                 Continue(())
             }
             Err(failure) => {
-                self.leave(step.with(State::Returned), &format!("drain: {failure}"), seen)?;
+                self.return_to_service(step.with(State::Returned), &format!("drain: {failure}"), seen)?;
                 if let Some(exit) = &mut self.memory.exit {
                     exit.trouble = Some(Trouble::DrainFailed);
                 }
@@ -549,158 +425,6 @@ impl Upgrade {
         let why = self.reboot(how)?;
         self.retry_later(&why);
         Continue(())
-    }
-
-    /// Checks the new version while the machine is down, until it is healthy or the timeout expires.
-    fn try_version(&mut self, rollout: &Rollout, seen: &Observation<'_>) -> Flow {
-        let step = self.memory.step;
-        if step.state != State::Checking {
-            return self.enter(State::Checking, "");
-        }
-        if let Some(why) = self.memory.missing_part(rollout, seen) {
-            return self.await_health(rollout, &why, seen);
-        }
-        match self.run(Task::Check(rollout.id))? {
-            Ok(()) => self.leave(step.with(State::Healthy), "", seen),
-            Err(failure) => self.fail_trial(rollout, &failure.to_string(), seen),
-        }
-    }
-
-    /// Waits for another observation while the machine is unhealthy for the reason `why`, until the timeout expires.
-    fn await_health(&mut self, rollout: &Rollout, why: &str, seen: &Observation<'_>) -> Flow {
-        let end = self.since + turn_timeout(rollout);
-        if self.now < end { Break(Next::Sleep(end)) } else { self.fail_trial(rollout, why, seen) }
-    }
-
-    fn fail_trial(&mut self, rollout: &Rollout, why: &str, seen: &Observation<'_>) -> Flow {
-        if self.now < self.since + turn_timeout(rollout) {
-            self.memory.failed_check = Some(why.chars().take(MAX_REASON).collect());
-            self.pause_until = self.now + TRIAL_PAUSE;
-            return Continue(());
-        }
-        self.give_up(rollout, &format!("not healthy after {} s: {why}", rollout.patience), seen)
-    }
-
-    /// Ends the turn of a machine on which the target does not work.
-    fn give_up(&mut self, rollout: &Rollout, why: &str, seen: &Observation<'_>) -> Flow {
-        if rollout.can_return() || self.memory.is_handover {
-            self.enter(State::Failed, why)
-        } else if rollout.is_reboot() && rollout.action != Action::Finished {
-            // The machine stays drained. Nothing that it could boot would be better.
-            self.retry_later(why);
-            Break(Next::Sleep(self.pause_until))
-        } else {
-            self.leave(self.alarm(rollout), why, seen)
-        }
-    }
-
-    /// Checks a machine that runs the new version and is in service, until it is healthy. It never reboots for that.
-    fn verify(&mut self, rollout: &Rollout, seen: &Observation<'_>) -> Flow {
-        let step = self.memory.step;
-        if step.state == State::Staged {
-            // The others must not expect it to take a turn.
-            return self.enter(State::Waiting, "");
-        }
-        if let Some(why) = self.memory.missing_part(rollout, seen) {
-            self.memory.set_reason(&why, None);
-            return Break(Next::Idle);
-        }
-        match self.run(Task::Check(rollout.id))? {
-            Ok(()) => return self.enter(State::Healthy, ""),
-            Err(failure) => self.retry_later(&failure.to_string()),
-        }
-        Continue(())
-    }
-
-    /// Checks the machine until the soak time is over. One failure stops the rollout.
-    fn soak(&mut self, rollout: &Rollout, seen: &Observation<'_>) -> Flow {
-        let soak = Duration::from_secs(rollout.soak_of(seen.mac).into());
-        let end = self.since + soak;
-        let outcome = match self.memory.failed_part(rollout, seen) {
-            Some(why) => Err(Failure::Error(why)),
-            None => self.run(Task::Check(rollout.id))?,
-        };
-        match outcome {
-            Ok(()) if self.now >= end => self.enter(State::Settled, ""),
-            Ok(()) => {
-                self.pause_until = end.min(self.now + (soak / 10).clamp(TRIAL_PAUSE, SOAK_PAUSE));
-                Continue(())
-            }
-            Err(failure) => self.report(self.alarm(rollout), &format!("during the soak time: {failure}")),
-        }
-    }
-
-    fn alarm(&self, rollout: &Rollout) -> Step {
-        Step { state: State::Failed, alarm: Some(rollout.resumed), ..self.memory.step }
-    }
-
-    /// Returns the rollout that has this machine down. If that is forgotten, the current one's resume command has to do.
-    fn drained_by(&self, seen: &Observation<'_>) -> Summary {
-        let id = self.memory.step.rollout;
-        seen.rollouts.iter().find_map(|rollout| rollout.summary_for(id, seen.mac)).unwrap_or_else(|| {
-            let current =
-                seen.progress.as_ref().map(|progress| progress.rollout.own_summary(seen.mac).resume);
-            Summary { id, resume: current.unwrap_or_default(), ..Summary::default() }
-        })
-    }
-
-    /// Begins to return the machine to service. It reports `step` when the resume command has succeeded.
-    fn leave(&mut self, step: Step, why: &str, seen: &Observation<'_>) -> Flow {
-        let mut by = self.drained_by(seen);
-        if self.memory.is_handover {
-            // No command has drained the machine, but a person may have.
-            by.resume.clear();
-        }
-        self.memory.exit = Some(Exit { by, step, why: why.to_owned(), trouble: None });
-        self.failures = 0;
-        self.pause_until = self.now;
-        Continue(())
-    }
-
-    fn resume(&mut self, mut exit: Exit, seen: &Observation<'_>) -> Flow {
-        let current = seen.progress.as_ref().map(|progress| progress.rollout);
-        let failure = match (self.run(Task::Resume(exit.by.clone()))?, current) {
-            // It may have work again, which a rollback would end.
-            (Err(Failure::InService(why)), Some(rollout)) if exit.step.state == State::Healthy => {
-                return self.end_turn(self.alarm(rollout), &why);
-            }
-            (Ok(()) | Err(Failure::InService(_)), _) => {
-                self.end_turn(exit.step, &exit.why)?;
-                self.memory.trouble = exit.trouble;
-                return Continue(());
-            }
-            (Err(failure), _) => failure,
-        };
-        let why = format!("resume: {failure}");
-        if let Some(rollout) = current.filter(|_| exit.step.state == State::Healthy) {
-            // The new version may be the cause, so this counts like a failed health check.
-            self.memory.exit = None;
-            return self.fail_trial(rollout, &why, seen);
-        }
-        self.retry_later(&why);
-        self.memory.trouble = Some(Trouble::ResumeFails);
-        if self.failures < RESUME_ATTEMPTS {
-            return Continue(());
-        }
-        if self.memory.step.state == State::Draining {
-            // The others wait for a machine that drains, even if it is skipped.
-            self.memory.step.state = State::Failed;
-        }
-        if let Some(rollout) = current {
-            // The operator may have started it to correct the command.
-            exit.by = rollout.own_summary(seen.mac);
-            self.memory.exit = Some(exit);
-        }
-        Continue(())
-    }
-
-    /// Reports `step` for a machine that is in service again.
-    fn end_turn(&mut self, step: Step, why: &str) -> Flow {
-        self.memory.exit = None;
-        self.is_drained = false;
-        self.loaded = None;
-        self.soft = None;
-        self.report(step, why)
     }
 
     /// Waits until another node has confirmed the current step, however long that takes.

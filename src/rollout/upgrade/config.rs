@@ -183,7 +183,7 @@ impl Upgrade {
         if is_skipped && rollout.can_return() {
             self.enter(State::Failed, "an operator has skipped it before its reboot")
         } else if is_skipped {
-            self.leave(self.memory.step.with(State::Staged), "", seen)
+            self.return_to_service(self.memory.step.with(State::Staged), "", seen)
         } else {
             self.restart(rollout, seen)
         }
@@ -218,7 +218,7 @@ impl Upgrade {
             "" => "it did not come up with the new configuration".to_owned(),
             why => why.to_owned(),
         };
-        self.leave(self.memory.step.with(state), &why, seen)
+        self.return_to_service(self.memory.step.with(state), &why, seen)
     }
 
     /// Waits until the system has the active settings, or the timeout expires.
@@ -237,7 +237,7 @@ impl Upgrade {
         if step.is_down() {
             self.drop_obsolete_candidate(seen);
             self.await_active(waves, seen)?;
-            return self.leave(step.with(State::Staged), "", seen);
+            return self.return_to_service(step.with(State::Staged), "", seen);
         }
         if step.alarm.is_some() {
             return self.enter(State::Staged, "");
@@ -250,7 +250,7 @@ impl Upgrade {
     /// Ends the turn in waves that another rollout has replaced. Undoes a change that has not passed its checks.
     pub(super) fn abandon_waves(&mut self, waves: &Rollout, seen: &Observation<'_>) -> Flow {
         match self.memory.step.state {
-            State::Draining => self.leave(self.memory.step.with(State::Staged), "", seen),
+            State::Draining => self.return_to_service(self.memory.step.with(State::Staged), "", seen),
             State::Failed => self.return_to_active(waves, State::Staged, seen),
             _ => self.enter(State::Failed, "the waves were replaced"),
         }

@@ -17,7 +17,7 @@ impl Upgrade {
         let step = self.memory.step;
         let Some(progress) = seen.progress.as_ref().filter(|progress| progress.rollout.id == step.rollout)
         else {
-            return self.leave(step.with(State::Staged), "", seen);
+            return self.return_to_service(step.with(State::Staged), "", seen);
         };
         if seen.runs == progress.rollout.to {
             self.with_new_program(progress.rollout, seen)
@@ -33,7 +33,7 @@ impl Upgrade {
                 let me = progress.rollout.number_of(seen.mac);
                 return match me.filter(|me| progress.veto(*me).is_none()) {
                     Some(_) => self.enter(State::Starting, ""),
-                    None => self.leave(step.with(State::Staged), "", seen),
+                    None => self.return_to_service(step.with(State::Staged), "", seen),
                 };
             }
             State::Starting if self.memory.restarts == 0 => {
@@ -46,7 +46,7 @@ impl Upgrade {
             State::Failed => self.memory.why.clone(),
             _ => NOT_TAKEN_OVER.to_owned(),
         };
-        self.leave(step.with(State::Returned), &why, seen)
+        self.return_to_service(step.with(State::Returned), &why, seen)
     }
 
     fn with_new_program(&mut self, rollout: &Rollout, seen: &Observation<'_>) -> Flow {
@@ -57,7 +57,7 @@ impl Upgrade {
                     let _ = self.run(Task::HandBack)?;
                 }
                 let why = format!("it cannot return to its earlier program; {}", self.memory.why);
-                self.leave(self.alarm(rollout), &why, seen)
+                self.return_to_service(self.alarm(rollout), &why, seen)
             }
             State::Checking if self.memory.restarts >= MOST_DRAINS => {
                 self.enter(State::Failed, KEEPS_RESTARTING)
