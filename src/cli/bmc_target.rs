@@ -11,10 +11,11 @@ use bmc::vault::Vault;
 use config::configuration::Configuration;
 use config::configuration::names::fold;
 use indicatif::{ProgressBar, ProgressStyle};
+use operator::marks::MarkedMachines;
 use operator::request::BmcPace;
 use serde_json::{Value, json};
 
-use super::marked_machines::MarkedMachines;
+use super::marked_machines;
 use super::target::TargetArgs;
 use super::time;
 
@@ -144,14 +145,14 @@ pub(super) fn excuses<T>(
     if results.iter().all(Result::is_ok) {
         return MarkedMachines::default();
     }
-    MarkedMachines::find(target, names).unwrap_or_default()
+    marked_machines::find(target, names).unwrap_or_default()
 }
 
-/// Fails if the result of a machine that is not `marked_machines` is a failure. Several timeouts may have one cause, which gets a note.
+/// Fails if the result of a machine that is not `marked` is a failure. Several timeouts may have one cause, which gets a note.
 pub(super) fn verdict<T>(
     names: &[String],
     results: &[Result<T, Failure>],
-    marked_machines: MarkedMachines,
+    marked: MarkedMachines,
 ) -> anyhow::Result<()> {
     let late = results.iter().filter(|result| result.as_ref().is_err_and(Failure::is_timeout)).count();
     if late > 1 {
@@ -159,9 +160,10 @@ pub(super) fn verdict<T>(
             "note: {late} BMCs timed out: if this computer or its network is slow, lower --limit, or raise --timeout"
         );
     }
-    let marked_machines = marked_machines.unless_all(names.iter().map(String::as_str));
+    let marked = marked.unless_all(names.iter().map(String::as_str));
     let failing = names.iter().zip(results).filter(|(_, result)| result.is_err());
-    let failed = marked_machines.sift(failing.map(|(name, _)| name.as_str()), "have failed").len();
+    let failed =
+        marked_machines::count_failures(&marked, failing.map(|(name, _)| name.as_str()), "have failed");
     ensure!(failed == 0, "{failed} of {} machines failed", results.len());
     Ok(())
 }

@@ -55,9 +55,11 @@ pub(crate) fn run(args: &Args) -> anyhow::Result<()> {
     let names = bmcs.select(&args.name)?;
     let [name] = names.as_slice() else { bail!("a console shows one machine: name only one") };
     let configuration = &bmcs.configuration;
-    let place = |name: &str| configuration.bmc(name).filter(|bmc| bmc.system.is_some()).map(Bmc::authority);
-    let is_shared = place(name).is_some_and(|own| {
-        configuration.names().any(|other| other != name && place(other).as_ref() == Some(&own))
+    // Machines of one chassis have the same BMC address, and differ in their Redfish `system`.
+    let chassis_bmc =
+        |name: &str| configuration.bmc(name).filter(|bmc| bmc.system.is_some()).map(Bmc::authority);
+    let is_shared = chassis_bmc(name).is_some_and(|own| {
+        configuration.names().any(|other| other != name && chassis_bmc(other).as_ref() == Some(&own))
     });
     ensure!(
         !is_shared,
@@ -86,11 +88,12 @@ pub(crate) fn run(args: &Args) -> anyhow::Result<()> {
     }
     drop((input, raw));
     while !matches!(event, Event::Ended) {
-        event = events.recv_timeout(LOGOUT).unwrap_or(Event::Left);
-        ensure!(
-            !matches!(event, Event::Left),
-            "{name}: the BMC did not close the console: use --force next time"
-        );
+        event = match events.recv_timeout(LOGOUT) {
+            Ok(Event::Left) | Err(_) => {
+                bail!("{name}: the BMC did not close the console: use --force next time")
+            }
+            Ok(event) => event,
+        };
     }
     console.finish().with_context(|| name.clone())
 }

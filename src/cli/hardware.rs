@@ -14,10 +14,9 @@ use node::control::status::MachineEntry;
 use node::peers::hardware::{MAX_MACHINES, Report, State, TIMEOUT};
 use serde::Serialize;
 
-use super::marked_machines::MarkedMachines;
 use super::output::{print_json, print_line};
 use super::target::{TargetArgs, may_have_machines};
-use super::{naming, no_node};
+use super::{marked_machines, naming, no_node};
 
 #[derive(Debug, clap::Args)]
 #[command(after_help = "\
@@ -96,13 +95,12 @@ pub(crate) fn run(args: &Args) -> anyhow::Result<()> {
     for (problem, who) in problems {
         eprintln!("{}: {problem}", names::fold(who));
     }
-    let marked_machines = MarkedMachines::ask(&args.target.node)?
+    let marked = marked_machines::ask(&args.target.node)?
         .unless_all(machines.iter().map(|machine| machine.name.as_str()));
     let failing =
         machines.iter().filter(|machine| matches!(machine.report.state, State::Offline | State::Failed));
-    let failed = marked_machines
-        .sift(failing.map(|machine| machine.name.as_str()), "did not report their hardware")
-        .len();
+    let failing = failing.map(|machine| machine.name.as_str());
+    let failed = marked_machines::count_failures(&marked, failing, "did not report their hardware");
     ensure!(failed == 0, "{failed} of {} machines did not report their hardware", machines.len());
     Ok(())
 }

@@ -90,7 +90,7 @@ Example:
         mermaid: bool,
     },
     #[command(hide = true)]
-    Keep(deploy::KeepArgs),
+    Keep(deploy::ServeArgs),
     /// Process 1 of a light machine
     #[command(hide = true)]
     Machine { setup: PathBuf },
@@ -133,7 +133,7 @@ pub(crate) fn run(args: Args) -> anyhow::Result<()> {
         Command::Run(run) => deploy::run(&run, args.lab.as_deref()),
         Command::Validate { file, script } => validate::run(&file, script.as_deref()),
         Command::Graph { file, mermaid } => deploy::draw(&file, mermaid),
-        Command::Keep(args) => deploy::keep(&args),
+        Command::Keep(args) => deploy::serve(&args),
         Command::Machine { setup } => lab::light::init::run(&setup),
         Command::Record { interface } => deploy::record(&interface),
         Command::Sim(sim) => super::sim::run(&sim),

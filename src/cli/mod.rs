@@ -55,7 +55,6 @@ mod session;
 mod sim;
 mod status;
 mod store;
-mod store_0_1_0;
 mod switching;
 mod target;
 mod terminal;

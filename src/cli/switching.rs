@@ -2,13 +2,12 @@
 
 use bmc::failure::Failure;
 use bmc::power::{Action, Boot, Outcome, State, apply};
-use operator::marks::Kind;
+use operator::marks::{Kind, MarkedMachines};
 use operator::request::{NetworkBoot, Request, Switch};
 use serde_json::json;
 
 use super::bmc_target::{Bmcs, PaceArgs, error_json, excuses, folded, lines, note_pins, verdict};
 use super::mark::ATTEMPTS;
-use super::marked_machines::MarkedMachines;
 use super::output::print_line;
 use super::session::Session;
 

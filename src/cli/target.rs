@@ -18,7 +18,6 @@ use rollout::status::RolloutStatus;
 use serde::de::DeserializeOwned;
 
 use super::args::{FabricArgs, NodeArgs};
-use super::store_0_1_0::convert_old;
 
 /// Options of commands that read or change a fabric.
 #[derive(Debug, Clone, clap::Args)]
@@ -172,6 +171,17 @@ pub(super) fn warn_of_conflicts(fabric: &Fabric) {
         let subject = model::text::Printable::line(&conflict.subject);
         eprintln!("Warning: there are two changes of {subject}: see `bootfabric conflict ls`.");
     }
+}
+
+/// Converts the store at `path` if release 0.1.0 wrote it, and says what to do next.
+pub(super) fn convert_old(home: &Home, path: &Path) -> anyhow::Result<()> {
+    if let Some(name) = operator::format_1::convert(home, path)? {
+        eprintln!(
+            "Converted the fabric `{name}` of bootfabric 0.1.0. Its images contain the old program, which cannot \
+             join this one: run `bootfabric upgrade`."
+        );
+    }
+    Ok(())
 }
 
 #[cfg(test)]

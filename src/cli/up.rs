@@ -24,7 +24,7 @@ use operator::home::secret_files::refuse_as_output;
 
 use super::args::NodeArgs;
 use super::log;
-use super::store_0_1_0::convert_old;
+use super::target::convert_old;
 
 #[derive(Debug, clap::Args)]
 #[command(after_help = "\

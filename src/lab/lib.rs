@@ -15,6 +15,7 @@
 //! | [`boot_watch`] | whether a machine is healthy, or why not |
 //! | `probe` | what the lab adds to its machines to watch them |
 //! | [`rehearsal`] | boots any image on BIOS and UEFI, and reports why it fails |
+//! | [`verdict`] | the result of a rehearsal, for people and for CI |
 //! | [`site`] | whether the fabric is a good guest on somebody else's network |
 //! | [`page`] | a report: what each machine did when |
 //! | `show` | the live timeline on the terminal |
@@ -39,6 +40,7 @@ pub mod sim;
 pub mod site;
 pub mod topology;
 pub mod units;
+pub mod verdict;
 
 use std::path::Path;
 

@@ -274,7 +274,7 @@ impl WorkDir {
     }
 
     /// Keeps the directory until the started processes have exited.
-    pub fn leave(self) {
+    pub fn persist(self) {
         let _ = self.directory.keep();
     }
 }

@@ -77,8 +77,8 @@ impl WorkDir {
         File::create(self.path.join(KEEP)).map(drop)
     }
 
-    /// Undoes [`Self::keep`].
-    pub fn release(&self) -> io::Result<()> {
+    /// Undoes [`Self::keep`], so that the directory is removed when this command ends.
+    pub fn discard(&self) -> io::Result<()> {
         if self.is_kept() { fs::remove_file(self.path.join(KEEP)) } else { Ok(()) }
     }
 

@@ -12,6 +12,7 @@
 //! | [`conflicts`] | changes that operators made without knowing of each other, and how one settles them |
 //! | [`decisions`] | who decided what and when, in words |
 //! | [`foreign`] | the rules for giving machines a third-party image |
+//! | [`format_1`] | the conversion of a store that release 0.1.0 wrote |
 //! | [`home`] | an operator's directory: keys, store, backups |
 //! | [`judge`] | whether a policy allows a plan; no I/O |
 //! | [`keys`] | the operator keys of a fabric |
@@ -44,6 +45,7 @@ pub mod commit;
 pub mod conflicts;
 pub mod decisions;
 pub mod foreign;
+pub mod format_1;
 pub mod home;
 pub mod judge;
 pub mod keys;

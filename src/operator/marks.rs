@@ -3,6 +3,8 @@
 //! A mark is the head `mark/NAME`. Its target is the hash of its kind, and its reason is the head's note.
 //! So it needs no object, and commands for different machines never conflict.
 
+mod excused;
+
 use std::collections::BTreeMap;
 
 use anyhow::ensure;
@@ -15,6 +17,7 @@ use rollout::status::{RolloutMachine, RolloutStatus};
 use rollout::{Scope, State};
 use serde::{Deserialize, Serialize};
 
+pub use self::excused::MarkedMachines;
 use crate::publish::{Draft, Intent, Signer};
 use crate::rollouts;
 

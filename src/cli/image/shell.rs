@@ -74,11 +74,11 @@ pub(super) fn run(args: &ShellArgs) -> anyhow::Result<()> {
     let fabric = session.open()?;
     let (found, release) = versions::find_built(&fabric, &args.name)?;
     ensure!(found.complete, "{} is incomplete in the store", args.name);
-    let other = args.new_name.as_ref().filter(|name| **name != found.name);
-    let name = other.unwrap_or(&found.name);
+    let derived_image = args.new_name.as_ref().filter(|name| **name != found.name);
+    let name = derived_image.unwrap_or(&found.name);
     let version = match &args.version {
         Some(version) => version.clone(),
-        None if other.is_some() => default_version(&fabric, name, release.arch)?,
+        None if derived_image.is_some() => default_version(&fabric, name, release.arch)?,
         None => versions::version_after(&fabric, &release)?,
     };
     versions::check_new(&fabric, name, &version, release.arch)?;
@@ -97,7 +97,7 @@ pub(super) fn run(args: &ShellArgs) -> anyhow::Result<()> {
         program.as_ref().map(|program| Rebuild::prepare(&release, program, &build_store)).transpose()?;
     // For resumed changes, any version after their own counts as a colleague's.
     let last = if args.resume.is_some() { None } else { last_version(&fabric, name, release.arch)? };
-    if let Some(last) = last.as_ref().filter(|_| other.is_some()) {
+    if let Some(last) = last.as_ref().filter(|_| derived_image.is_some()) {
         eprintln!(
             "Warning: {name}@{version} starts from {}, without the changes of {}. To keep those: bootfabric image shell {name}",
             found.label(),
@@ -105,11 +105,14 @@ pub(super) fn run(args: &ShellArgs) -> anyhow::Result<()> {
         );
     }
     let unsaved = match &args.resume {
-        Some(changes) => Unsaved::open(&fabric, changes, &found, other)?,
-        None => Unsaved::create(&fabric, &found, other)?,
+        Some(changes) => Unsaved::open(&fabric, changes, &found, derived_image)?,
+        None => Unsaved::create(&fabric, &found, derived_image)?,
     };
-    for other in Unsaved::all(&fabric) {
-        eprintln!("An earlier shell has unsaved changes. To continue or --discard them: {}", other.command());
+    for earlier in Unsaved::all(&fabric) {
+        eprintln!(
+            "An earlier shell has unsaved changes. To continue or --discard them: {}",
+            earlier.command()
+        );
     }
     // Unmounted before `unsaved` is removed.
     let tree = Tree::on_disk(&blob, unsaved.directory.path())?;
@@ -133,20 +136,22 @@ pub(super) fn run(args: &ShellArgs) -> anyhow::Result<()> {
                 unsaved.command()
             ));
         }
-        unsaved.directory.release()?;
+        unsaved.directory.discard()?;
         return Err(anyhow!("{error:#}: its changes are discarded"));
     }
     if !args.discard {
         if let Err(error) = tree.flush() {
             // A later --resume could not tell which files are damaged.
-            unsaved.directory.release()?;
+            unsaved.directory.discard()?;
             return Err(anyhow!("{error:#}: they are discarded"));
         }
         unsaved.directory.keep()?;
     }
     let changes = changes(&tree.upper(), &tree.lower())?;
-    let Some(rebuild) = rebuild.filter(|_| other.is_some() || changes != Changes::default()) else {
-        unsaved.directory.release()?;
+    let has_result = derived_image.is_some() || changes != Changes::default();
+    // With --discard, no rebuild was prepared.
+    let Some(rebuild) = rebuild.filter(|_| has_result) else {
+        unsaved.directory.discard()?;
         return report_nothing(args, &changes);
     };
     let modules = rebuild.modules().to_vec();
@@ -163,7 +168,7 @@ pub(super) fn run(args: &ShellArgs) -> anyhow::Result<()> {
             unsaved.command()
         )
     })?;
-    unsaved.directory.release()?;
+    unsaved.directory.discard()?;
     let report = Report { id, built: &built, modules: &modules, last: Some(&found), wants_shell: false };
     if args.target.common.json {
         let mut value = report.json()?;
@@ -228,6 +233,7 @@ impl VersionWriter<'_> {
             newest.label(),
             self.base.label()
         );
+        // The operator has named a version with `NAME@VERSION` or `NAME#GENERATION`.
         ensure!(
             self.args.name.contains(['@', '#']),
             "{loss}. Repeat your work with `bootfabric image shell {}`, or save it without those changes",

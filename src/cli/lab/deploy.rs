@@ -63,7 +63,7 @@ pub(super) struct DeployArgs {
 
 /// Arguments of the hidden command that is the main process of a lab.
 #[derive(Debug, clap::Args)]
-pub(super) struct KeepArgs {
+pub(super) struct ServeArgs {
     /// The lab's directory
     work: PathBuf,
     /// The topology file
@@ -100,20 +100,23 @@ pub(super) struct RunArgs {
 }
 
 pub(super) fn deploy(args: &DeployArgs) -> anyhow::Result<()> {
-    let (lab, tether) = start(&args.file, args.keep.as_deref())?;
+    let (lab, guard) = start(&args.file, args.keep.as_deref())?;
     print_nodes(&lab.ask::<Vec<NodeStatus>>(&Request::Inspect)?)?;
-    tether.release()
+    guard.detach()
 }
 
-/// Ends a lab when this process ends, in whatever way, unless it is released before.
+/// Stops a lab when the command that started it ends, in whatever way, unless that command detaches it first.
+///
+/// The guard is the standard input of the lab's main process. That process exits if the pipe closes before a byte arrives.
 struct LabGuard(ChildStdin);
 
 impl LabGuard {
-    fn release(mut self) -> anyhow::Result<()> {
+    /// Lets the lab outlive this command.
+    fn detach(mut self) -> anyhow::Result<()> {
         self.0.write_all(b"\n").context("the lab has stopped")
     }
 
-    /// Ends this process, the main one of a lab, if its tether breaks.
+    /// Runs in the lab's main process, and exits it if the guard is dropped.
     fn watch() {
         std::thread::spawn(|| {
             if std::io::stdin().read_exact(&mut [0]).is_err() {
@@ -155,14 +158,14 @@ fn start(file: &Path, keep: Option<&Path>) -> anyhow::Result<(Client, LabGuard)>
     }
     let log = work.path().join(LOG);
     let mut main_process = work.start(words, &log)?;
-    let tether = LabGuard(main_process.stdin.take().context("the lab has no input")?);
+    let guard = LabGuard(main_process.stdin.take().context("the lab has no input")?);
     let lab = Client::at(work.path());
     await_start(&mut main_process, &lab, &log)?;
     if let Some(copy) = copy {
-        copy.leave();
+        copy.persist();
     }
-    work.leave();
-    Ok((lab, tether))
+    work.persist();
+    Ok((lab, guard))
 }
 
 /// Waits until the main process has started everything. Prints its messages meanwhile.
@@ -179,8 +182,8 @@ fn await_start(main_process: &mut Child, lab: &Client, log: &Path) -> anyhow::Re
     }
 }
 
-/// Creates the lab and handles commands until one of them stops it.
-pub(super) fn keep(args: &KeepArgs) -> anyhow::Result<()> {
+/// Runs as the lab's main process: creates the lab, and handles commands until one of them stops it.
+pub(super) fn serve(args: &ServeArgs) -> anyhow::Result<()> {
     LabGuard::watch();
     let topology = Topology::read_with(&args.file, &|_| prepare::open(&args.home)?.settings())?;
     if let Some(folder) = args.file.parent() {
@@ -237,11 +240,11 @@ fn print_nodes(nodes: &[NodeStatus]) -> anyhow::Result<()> {
 }
 
 pub(super) fn run(args: &RunArgs, name: Option<&str>) -> anyhow::Result<()> {
-    let (steps, lab, tether) = match &args.deploy {
+    let (steps, lab, guard) = match &args.deploy {
         Some(file) => {
             let steps = read_script(&args.script, &validate::read(file)?.kinds())?;
-            let (lab, tether) = start(file, None)?;
-            (steps, lab, Some(tether))
+            let (lab, guard) = start(file, None)?;
+            (steps, lab, Some(guard))
         }
         None => {
             let lab = Client::find(name)?;
@@ -259,7 +262,8 @@ pub(super) fn run(args: &RunArgs, name: Option<&str>) -> anyhow::Result<()> {
     let mut transcript = String::new();
     let done = steps.iter().try_for_each(|step| run_step(step, &lab, &mut transcript));
     if done.is_err() && args.deploy.is_some() {
-        // Ctrl-C also kills the current step's program. The other thread then stops the lab and exits.
+        // Ctrl-C also makes the current step fail. Give the signal's thread time to set the flag, and if it does, wait
+        // here until that thread has stopped the lab and exited the process.
         std::thread::sleep(5 * POLL);
         while is_stopped.load(Ordering::Relaxed) {
             std::thread::park();
@@ -269,9 +273,9 @@ pub(super) fn run(args: &RunArgs, name: Option<&str>) -> anyhow::Result<()> {
         Some(path) => write_report(path, &args.script, &lab, done.is_ok(), &transcript),
         None => Ok(()),
     };
-    if let Some(tether) = tether {
+    if let Some(guard) = guard {
         if done.is_err() && args.keep_on_failure {
-            tether.release()?;
+            guard.detach()?;
             eprintln!(
                 "The lab is still running: `bootfabric lab inspect` shows it, `bootfabric lab destroy` stops it"
             );

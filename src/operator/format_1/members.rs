@@ -4,8 +4,9 @@ use anyhow::Context;
 use fabric::codec;
 use fabric::id::NodeId;
 use fabric::trust::{Head, Signed, Statement, TrustError};
-use operator::publish::Signer;
 use serde::{Deserialize, Serialize};
+
+use crate::publish::Signer;
 
 /// The former head of the object.
 const HEAD: &str = "members";

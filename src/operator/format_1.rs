@@ -12,8 +12,9 @@ use anyhow::{Context, ensure};
 use fabric::store::{Store, StoreOptions};
 use fabric::trust::{Head, Release, Settings, SignedRelease, SignedSettings};
 use model::settings::RELEASE_HEAD;
-use operator::home::Home;
-use operator::publish::{Fabric, Signer, publish};
+
+use crate::home::Home;
+use crate::publish::{Fabric, Signer, publish};
 
 /// The former head of the settings.
 const OLD_SETTINGS: &str = "settings";
@@ -22,17 +23,17 @@ const OLD_IMAGES: [&str; 2] = ["release.", "earlier."];
 /// Other former heads, or their prefixes.
 const OLD_REST: [&str; 4] = [OLD_SETTINGS, "members", "removed.", "earlier."];
 
-/// Converts the store at `path`, if it has format 1.
+/// Converts the store at `path`, and returns the name of its fabric; `None` if it does not have format 1.
 ///
 /// # Errors
 /// If that needs the operator's key, and it is not in `home`; or if a node has the store open.
-pub(crate) fn convert_old(home: &Home, path: &Path) -> anyhow::Result<()> {
+pub fn convert(home: &Home, path: &Path) -> anyhow::Result<Option<String>> {
     if !Store::exists(path) {
-        return Ok(());
+        return Ok(None);
     }
     let reader = Store::open_reader(path, StoreOptions::default())?;
     if !reader.signed_heads()?.is_empty() || reader.head(OLD_SETTINGS)?.is_none() {
-        return Ok(());
+        return Ok(None);
     }
     let operator = home.operator().with_context(|| {
         format!(
@@ -46,22 +47,14 @@ pub(crate) fn convert_old(home: &Home, path: &Path) -> anyhow::Result<()> {
     let mut signer = Signer::new(&fabric, &operator);
     let settings = sign(&mut signer)?;
     members::sign(&mut signer)?;
-    #[expect(
-        clippy::disallowed_methods,
-        reason = "a migration signs what the store had, and decides nothing"
-    )]
+    // A migration signs what the store had and decides nothing, so it needs no approval.
     publish(&fabric.store, fabric.trust_root, &signer.publication)?;
     for (name, _) in fabric.store.heads()? {
         if OLD_REST.iter().any(|old| name.starts_with(old)) {
             fabric.store.remove_head(&name)?;
         }
     }
-    eprintln!(
-        "Converted the fabric `{}` of bootfabric 0.1.0. Its images contain the old program, which cannot \
-         join this one: run `bootfabric upgrade`.",
-        settings.name
-    );
-    Ok(())
+    Ok(Some(settings.name))
 }
 
 /// Signs heads for the settings and all images.
@@ -112,9 +105,9 @@ fn sign(signer: &mut Signer<'_>) -> anyhow::Result<Settings> {
 #[cfg(test)]
 mod tests {
     use fabric::trust::{Arch, RootFormat, RootMode, SignedHead};
-    use image::versions;
 
     use super::*;
+    use crate::versions;
 
     /// Makes a fabric as release 0.1.0 did, with images `a` (three versions) and `b`.
     fn old_fabric(home: &Home) {
@@ -160,10 +153,10 @@ mod tests {
         let key = home.keys().path().join("operator.key");
         let aside = dir.path().join("aside");
         std::fs::rename(&key, &aside).unwrap();
-        let without_key = convert_old(&home, &home.store_path()).unwrap_err().to_string();
+        let without_key = convert(&home, &home.store_path()).unwrap_err().to_string();
         assert!(without_key.contains("operator's key"), "{without_key}");
         std::fs::rename(&aside, &key).unwrap();
-        convert_old(&home, &home.store_path()).unwrap();
+        convert(&home, &home.store_path()).unwrap();
 
         let fabric = Fabric::of(home.store().unwrap(), home.trust_root().unwrap()).unwrap();
         let settings = fabric.settings().unwrap();
@@ -180,7 +173,7 @@ mod tests {
         let heads = fabric.store.signed_heads().unwrap();
         assert!(heads.iter().all(|head| SignedHead::decode(head).is_ok()));
         drop(fabric);
-        convert_old(&home, &home.store_path()).unwrap();
+        convert(&home, &home.store_path()).unwrap();
         assert_eq!(home.store().unwrap().signed_heads().unwrap(), heads, "only once");
     }
 }
