@@ -11,6 +11,7 @@
 //! | [`racks`] | the rack of a machine |
 //! | [`release`] | which release a machine boots |
 //! | [`review`] | the checks of a configuration before it is signed |
+//! | [`site_server`] | the listed machines as a file for a site's DHCP server |
 //! | [`vocabulary`] | other tools' words for our fields and commands |
 //! | [`vouch`] | whether a member vouches for a machine |
 //! | `yaml` | reading YAML |

@@ -11,7 +11,9 @@ use crate::facts::MachineStatus;
 
 /// Most machines or racks that are listed apart. More are joined to ranges.
 const MAX_PARTS: usize = 16;
-/// The part of all roots whose senders must be known, in percent, for a figure to count as complete.
+/// Most operators' computers that are listed apart.
+const MAX_OPERATOR_PARTS: usize = 2;
+/// The share of all downloaded data whose senders must be known, in percent, for a figure to count as complete.
 const COMPLETE: u64 = 97;
 /// The part for senders that have left, or that have no rack.
 const OTHERS: &str = "others";
@@ -70,7 +72,9 @@ impl Downloads {
             }
         }
         let Parts { mut names, by_machine, .. } = parts;
-        if flows.keys().any(|(from, to)| *from.max(to) == names.len()) {
+        // A machine without a part has the index after the last one.
+        let unnamed = names.len();
+        if flows.keys().any(|(from, to)| *from == unnamed || *to == unnamed) {
             names.push(OTHERS.to_owned());
         }
         let flows = flows.into_iter().map(|((from, to), percent)| (from, to, percent)).collect();
@@ -86,50 +90,53 @@ struct Parts<'a> {
     /// The part of each operator's computer.
     operators: HashMap<&'a str, usize>,
     /// The part of each rack, or of each machine.
-    others: HashMap<&'a str, usize>,
+    nodes: HashMap<&'a str, usize>,
 }
 
 impl<'a> Parts<'a> {
     fn new(machines: &[&'a MachineStatus]) -> Self {
-        let distinct = |is_operator: bool, key: fn(&'a MachineStatus) -> &'a str| {
-            let keys = machines
-                .iter()
-                .filter(|machine| machine.is_operator() == is_operator)
-                .map(|machine| key(machine));
-            sorted(keys.filter(|key| !key.is_empty()).collect::<BTreeSet<_>>().into_iter())
-        };
-        let labels = distinct(false, MachineStatus::label);
-        let racks = distinct(false, |machine| machine.rack.as_deref().unwrap_or_default());
+        let (operators, nodes): (Vec<&MachineStatus>, Vec<_>) =
+            machines.iter().partition(|machine| machine.is_operator());
+        let computers = distinct(operators.iter().map(|machine| machine.label()));
+        let labels = distinct(nodes.iter().map(|machine| machine.label()));
+        let racks = distinct(nodes.iter().filter_map(|machine| machine.rack.as_deref()));
         let by_machine = labels.len() <= MAX_PARTS;
         let by_rack = !by_machine && racks.len() > 1;
         let mut names = Vec::new();
-        let mut add = |keys: Vec<&'a str>, most: usize| {
-            let mut numbers = HashMap::new();
-            for range in keys.chunks(keys.len().div_ceil(most).max(1)) {
-                numbers.extend(range.iter().map(|key| (*key, names.len())));
-                names.push(match range {
-                    [first, .., last] => {
-                        let folded = fold(range.iter().copied());
-                        let ends = format!("{first} to {last}");
-                        if folded.len() <= ends.len() { folded } else { ends }
-                    }
-                    one => one.concat(),
-                });
-            }
-            numbers
-        };
-        let operators = add(distinct(true, MachineStatus::label), 2);
-        let others = add(if by_rack { racks } else { labels }, MAX_PARTS);
-        Self { names, by_machine, by_rack, operators, others }
+        let operators = add_parts(&mut names, &computers, MAX_OPERATOR_PARTS);
+        let nodes = add_parts(&mut names, if by_rack { &racks } else { &labels }, MAX_PARTS);
+        Self { names, by_machine, by_rack, operators, nodes }
     }
 
     /// Returns the part of a machine; the one after the last for [`OTHERS`].
     fn of(&self, machine: Option<&MachineStatus>) -> usize {
         let part = machine.and_then(|machine| match (machine.is_operator(), self.by_rack) {
             (true, _) => self.operators.get(machine.label()),
-            (false, true) => self.others.get(machine.rack.as_deref()?),
-            (false, false) => self.others.get(machine.label()),
+            (false, true) => self.nodes.get(machine.rack.as_deref()?),
+            (false, false) => self.nodes.get(machine.label()),
         });
         part.copied().unwrap_or(self.names.len())
     }
+}
+
+/// Returns each name that is not empty once, in natural order.
+fn distinct<'a>(names: impl Iterator<Item = &'a str>) -> Vec<&'a str> {
+    sorted(names.filter(|name| !name.is_empty()).collect::<BTreeSet<_>>().into_iter())
+}
+
+/// Divides `keys` into at most `most` ranges, and appends their names to `parts`. Returns the part of each key.
+fn add_parts<'a>(parts: &mut Vec<String>, keys: &[&'a str], most: usize) -> HashMap<&'a str, usize> {
+    let mut indexes = HashMap::new();
+    for range in keys.chunks(keys.len().div_ceil(most).max(1)) {
+        indexes.extend(range.iter().map(|key| (*key, parts.len())));
+        parts.push(match range {
+            [first, .., last] => {
+                let folded = fold(range.iter().copied());
+                let ends = format!("{first} to {last}");
+                if folded.len() <= ends.len() { folded } else { ends }
+            }
+            one => one.concat(),
+        });
+    }
+    indexes
 }

@@ -180,9 +180,10 @@ fn copy(image: &str, platform: &Platform, directory: &Path, plain_http: bool) ->
     SKOPEO.start(command)?.finish()
 }
 
-/// Whether `skopeo` finds no signature policy. It loads that before it refuses the names of this copy.
+/// Whether `skopeo` finds no signature policy on this computer.
 ///
-/// The errors of a real copy cannot tell, because they quote the registry.
+/// The probe is a copy between invalid names: `skopeo` loads its policy before it refuses them. The errors of a real copy
+/// quote the registry, which could fake the message and so turn the policy off.
 fn lacks_policy() -> Result<bool, ToolError> {
     let output = skopeo()?.args(["copy", "none", "none"]).output().map_err(|source| SKOPEO.io(source))?;
     let stderr_text = String::from_utf8_lossy(&output.stderr);

@@ -41,15 +41,17 @@ pub struct Blob {
     writing: RwLock<()>,
     /// Held while the phase changes, which needs I/O. Readers do not wait for it.
     transition: Mutex<()>,
-    /// Earlier handles of the file, through which removed chunks may still be read; `None` if no space is to be freed.
+    /// Removing chunks opens the file again, and puts the old handle here. [`Blob::trim`] frees their space once no
+    /// reader has such a handle. `None` if there is nothing to free.
     untrimmed: Mutex<Option<Vec<Arc<File>>>>,
     state: Mutex<State>,
+    /// The number of chunks that the blob has, for tasks that wait for more.
     held: watch::Sender<u32>,
     checks: Mutex<damage::Checks>,
 }
 
 struct State {
-    /// Open for reading; stays the same file when the blob gets its final name.
+    /// The handle for new readers. It stays valid when the blob gets its final name.
     file: Arc<File>,
     have: Bitfield,
     held_bytes: u64,

@@ -90,12 +90,13 @@ impl Store {
         Ok(path)
     }
 
-    /// Makes the file `aside` the blob that `index` describes.
+    /// Makes the temporary file `aside`, which is open as `file`, the blob that `index` describes.
+    /// Marks the blob as recently added, which protects it from garbage collection.
     fn install(&self, aside: &TempPath, file: &File, index: BlobIndex) -> Result<BlobRef, StoreError> {
-        self.change(|| self.adding(Item::Blob(index.blob()), || self.install_recent(aside, file, index)))
+        self.change(|| self.adding(Item::Blob(index.blob()), || self.install_locked(aside, file, index)))
     }
 
-    /// Adds the index blob of `index`, if it has one that is missing or partial. Called during a
+    /// Stores `index` as a blob of its own, if it is too long for an object and that blob is missing or partial. Called during a
     /// [`change`](Store::change).
     pub(super) fn add_index_blob(&self, index: &BlobIndex) -> Result<(), StoreError> {
         let Some(id) = index.index_blob() else { return Ok(()) };
@@ -109,10 +110,12 @@ impl Store {
         let written = file.write_all(&bytes);
         written.map_err(|error| self.dir().error_for("write", file.path(), error, bytes.len() as u64))?;
         let (file, aside) = file.into_parts();
-        self.install_recent(&aside, &file, index).map(drop)
+        self.install_locked(&aside, &file, index).map(drop)
     }
 
-    fn install_recent(&self, aside: &Path, file: &File, index: BlobIndex) -> Result<BlobRef, StoreError> {
+    /// Moves the temporary file `aside` into place as the blob of `index`, or fills the store's existing blob from it.
+    /// The caller holds the lock of `Store::change`.
+    fn install_locked(&self, aside: &Path, file: &File, index: BlobIndex) -> Result<BlobRef, StoreError> {
         let dir = self.dir();
         match self.blob(&index.blob()) {
             // The blob's content is in a file outside of the store; the imported file replaces that one.
@@ -139,6 +142,7 @@ impl Store {
         Ok(blob.reference())
     }
 
+    /// Converts an error from indexing or copying the file `path`, for which the store had to write `needed` bytes.
     pub(super) fn import_error(&self, path: &Path, error: io::Error, needed: u64) -> StoreError {
         match error.downcast() {
             Ok(source) => StoreError::NotABlob { path: path.into(), source },
@@ -147,8 +151,8 @@ impl Store {
     }
 }
 
-/// Completes a partial blob from `file` at `source`, which has the whole content; the blob's index may cut it
-/// differently.
+/// Writes the missing chunks of `blob` from `file`, which has the whole content. `source` names the file in errors.
+/// Follows the blob's own index, which may cut the content differently from the index of the import.
 pub(super) fn fill(blob: &Blob, file: &File, source: &Path) -> Result<(), StoreError> {
     let index = blob.index();
     let mut bytes = Vec::new();

@@ -8,7 +8,8 @@ use linux::tool::MODINFO;
 
 use super::family::IN_TREE;
 
-/// Returns a warning about the `modules`, which are paths with their files, if they need one.
+/// Returns a warning if Secure Boot may keep some of the `modules` from loading.
+/// Takes each module as its path in the module directory, such as `kernel/…`, and the file that has its content.
 pub(super) fn note<'a>(modules: impl Iterator<Item = (&'a str, &'a Path)>) -> anyhow::Result<Option<String>> {
     let (own, added): (Vec<_>, Vec<_>) = modules.partition(|(path, _)| path.starts_with(IN_TREE));
     // A build of a kernel signs all of its modules or none.

@@ -75,7 +75,7 @@ pub(super) fn plan(plan: &mut Planner<'_>) {
     }
     if !has_systemd(plan) {
         let names = units.keys().map(String::as_str).collect::<Vec<_>>().join(", ");
-        return plan.problem(format!("units: the image has no systemd: {names} are left out"));
+        return plan.problem(format!("units: the image has no systemd, so it cannot have {names}"));
     }
     // Disable first, so that an instance can be enabled while all others of its template are not.
     let (off, on): (Vec<_>, Vec<_>) = units.iter().partition(|(_, unit)| unit.is_off());

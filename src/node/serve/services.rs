@@ -1,6 +1,6 @@
 //! The file services of a node: HTTP and TFTP over the same files, and their events.
 //!
-//! Firmware's requests become steps; peers' requests for chunks are only counted.
+//! The node reports firmware's requests as steps of a boot. It only counts peers' requests for chunks.
 
 use std::net::{SocketAddr, SocketAddrV4};
 use std::os::fd::OwnedFd;

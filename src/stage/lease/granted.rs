@@ -12,6 +12,7 @@ use pxe::dhcp::v6::grant::Grant;
 /// What a server has granted. Anybody can send it, so none of it decides what the machine runs.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct Lease {
+    /// Holds the machine's number (its IPv4 address) and the prefix length, even in a fabric without IPv4.
     pub(crate) address: Ipv4Net,
     pub(crate) families: Families,
     pub(crate) gateway: Option<Ipv4Addr>,
@@ -21,6 +22,7 @@ pub(crate) struct Lease {
 }
 
 impl Lease {
+    /// Converts a DHCPv4 lease. Returns `None` if its prefix length is invalid.
     pub(super) fn of(terms: &Terms) -> Option<Self> {
         let mut servers: Vec<_> =
             terms.boot_server.into_iter().chain([terms.server]).map(IpAddr::V4).collect();
@@ -34,9 +36,10 @@ impl Lease {
         })
     }
 
+    /// Converts a DHCPv6 lease. Returns `None` if `address` contains no machine's number, or if the prefix length is invalid.
     pub(super) fn over_ipv6(address: Ipv6Addr, grant: &Grant) -> Option<Self> {
         let prefix = Prefix::of(address);
-        // Nodes talk over IPv4 if they have it.
+        // Nodes talk over IPv4 if they have it. The last four bytes of the server's IPv6 address are its IPv4 address.
         let server = if grant.has_ipv4 { number_in(grant.server.into()).into() } else { grant.server.into() };
         Some(Self {
             address: Ipv4Net::new(prefix.number_of(address)?, grant.bits).ok()?,

@@ -1,4 +1,6 @@
 //! A blob that is being fetched: the missing cells, and those requested.
+//!
+//! A cell is a run of consecutive chunks, and the unit of requests.
 
 use std::collections::BTreeMap;
 use std::ops::Range;
@@ -20,8 +22,9 @@ pub struct RequestId(pub u64);
 pub(crate) struct FetchState {
     /// Cells that are not complete.
     pub(crate) missing: Bitfield,
-    /// The requested cells, and the number of duplicate requests for each cell that has any.
+    /// Marks the cells for which a request is under way.
     pub(crate) busy: Bitfield,
+    /// Counts the requests beyond the first, for each cell that has several under way.
     racing: BTreeMap<u32, u32>,
     /// When the fetch began, and when bytes last arrived.
     pub(crate) began: Time,

@@ -1,4 +1,7 @@
 //! The simulated swarm: the clock, the nodes and their messages.
+//!
+//! Node 0 is the origin, which starts with the whole blob. The others fetch it. A `life` is one run of a node, from its
+//! start until it dies.
 
 use std::sync::Arc;
 
@@ -20,7 +23,7 @@ use crate::id::{BlobId, Hash};
 const MIN_QUANTUM: u64 = 32 * 1024;
 /// Fewest quanta in a cell.
 const QUANTA: u64 = 4;
-/// Samples of the progress within the time of one copy.
+/// Samples of the progress within the time that the slowest link needs for one copy of the blob.
 const SAMPLES: u64 = 200;
 
 #[derive(Debug, PartialEq, Eq)]
@@ -39,6 +42,7 @@ pub(super) enum Event {
         id: u64,
         whole: bool,
     },
+    /// Runs the timers of a node's core, whose deadline has come.
     Wake(Incarnation),
     /// A busy node gets a processor.
     Resume(NodeIndex),
@@ -64,15 +68,18 @@ pub(super) struct Swarm<'a> {
     pub(super) grid: Arc<Grid>,
     pub(super) rng: Rng,
     pub(super) outcome: Outcome,
-    /// Bytes held and complete nodes, over all running nodes.
+    /// Counts the bytes that the running nodes hold, without the origin.
     pub(super) held: u64,
+    /// Counts the running honest nodes that have fetched the whole blob.
     complete: u32,
+    /// Counts the running nodes, without the origin.
     present: u32,
     /// Honest nodes that have not finished, started or not.
     unfinished: u32,
 }
 
 impl<'a> Swarm<'a> {
+    /// Builds the swarm. `links` say when nodes become neighbours or cease to be; without them the neighbours are random.
     pub(super) fn new(scenario: &'a Scenario, links: Option<&'a [Link]>) -> Self {
         let mut rng = Rng::new(scenario.seed);
         let grid = topology::grid(BlobId(Hash::of(b"simulated")), topology::chunks(scenario, &mut rng));
@@ -179,6 +186,7 @@ impl<'a> Swarm<'a> {
         }
     }
 
+    /// Schedules `event` for the time `at`.
     pub(super) fn at(&mut self, at: Time, event: Event) {
         self.events.push(at.0, event);
     }
@@ -219,6 +227,7 @@ impl<'a> Swarm<'a> {
         }
     }
 
+    /// Returns the current incarnation of a node, or `None` if the node is not running.
     pub(super) fn life(&self, index: NodeIndex) -> Option<Incarnation> {
         self.nodes.get(index as usize).filter(|node| node.lives()).map(|node| node.life)
     }
@@ -288,7 +297,7 @@ impl<'a> Swarm<'a> {
         }
     }
 
-    /// Takes the neighbour `gone` from `life`.
+    /// Tells the node `life` that its neighbour `gone` is down, and drops its requests to that neighbour.
     fn lose(&mut self, life: Incarnation, gone: Incarnation) {
         let now = self.now;
         self.with(life, |node| {
@@ -311,6 +320,7 @@ impl<'a> Swarm<'a> {
         self.with(other, |node| node.core.peer_up(now, one.key(), hint_of_one));
     }
 
+    /// Returns what node `one` knows about the rack of node `other`.
     fn hint(&self, one: NodeIndex, other: NodeIndex) -> PeerHint {
         let rack = |node: NodeIndex| self.racks.get(node as usize).copied().unwrap_or(0);
         if !self.scenario.racks.known {
@@ -337,6 +347,7 @@ impl<'a> Swarm<'a> {
             let returns = self.scenario.faults.iter().any(
                 |fault| matches!(*fault, Fault::Crashes { node, at, .. } if node == index && at == self.now),
             );
+            // A node that restarts has to fetch the blob again. The simulation does not wait for one that stays dead.
             if returns && complete {
                 self.unfinished += 1;
             } else if !returns {
@@ -365,7 +376,7 @@ impl<'a> Swarm<'a> {
         }
     }
 
-    /// Gives `life` another neighbour if it has too few left.
+    /// Tries one random node as a new neighbour of `life`, if that has less than three quarters of the usual number left.
     fn replace(&mut self, life: Incarnation) {
         let Some(node) = self.nodes.get(life.node as usize) else { return };
         let left = node.neighbours.iter().filter(|&&other| self.life(other).is_some()).count();
@@ -445,7 +456,7 @@ impl<'a> Swarm<'a> {
         }
     }
 
-    /// Counts an event; returns true if it triggers the node's failure.
+    /// Records an event of a node's core in the outcome. Returns true if the scenario makes the node die at this event.
     fn event(&mut self, index: NodeIndex, event: &ExchangeEvent) -> bool {
         match event {
             ExchangeEvent::BlobComplete { .. } => self.completed(index),

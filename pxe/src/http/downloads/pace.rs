@@ -1,4 +1,6 @@
-//! Pauses the downloads of boot scripts that lie outside of the [window](super::window).
+//! Pauses the download of a kernel or first stage while earlier clients fill the link.
+//!
+//! The [window](super::window) says how many clients get data at once.
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -12,7 +14,7 @@ use super::slots::{CHECK, Priority};
 /// Unsent bytes of a paced download that the socket may hold. A full buffer would hide the rate, and outlast a pause.
 pub(in crate::http) const UNSENT: u32 = 128 * 1024;
 
-/// Tells a download when to send. It no longer pauses once it has lost its slot.
+/// Tells one download when to send, by its place in the queue. A download that has lost that place is not paused.
 #[derive(Debug)]
 pub(in crate::http) struct Pace {
     queue: Arc<Queue>,

@@ -6,14 +6,16 @@
 //! to be fast keeps a wide window, because other traffic blurs the measurements. On such a link the window quadruples
 //! while each download is as fast as before.
 //!
-//! A core: it takes the time and two byte counters.
+//! The window is the number of paced downloads, those of boot scripts, that may send at once. A trial changes the window
+//! for one measurement and compares the rates. This module does no I/O: it takes the time and two byte counters.
 
 use std::time::{Duration, Instant};
 
 /// Time in which a rate is measured: several times the queue of a slow link.
 const INTERVAL: Duration = Duration::from_millis(250);
-/// A fast link need not wait for the end of an interval: this time is enough, if more bytes have left than a queue takes.
+/// Lets the window widen after this time, before the interval ends, if the link has sent `QUICK_BYTES` by then.
 const QUICK: Duration = Duration::from_millis(40);
+/// Exceeds what a queue holds, so these bytes show the rate of the link.
 const QUICK_BYTES: u128 = 2_500_000;
 /// Time between two trials while the rate stays the same.
 const REST: Duration = Duration::from_secs(2);
@@ -23,7 +25,7 @@ const LONG_REST: Duration = Duration::from_secs(20);
 const GAP: Duration = Duration::from_millis(750);
 /// Time without a measurement after which the next clients start with a window of one.
 const FORGET: Duration = Duration::from_secs(10);
-/// Bytes per second of the link that justify one download without a trial: 100 Mbit/s.
+/// Gives the window one download, without a trial, for each multiple of this rate in bytes per second (100 Mbit/s).
 const FAST: u128 = 12_500_000;
 
 /// Bytes that a service has sent, in total or per second.
@@ -56,7 +58,7 @@ enum Step {
     Start,
     /// The window tries more downloads than `width`, with which the link had `rate`.
     Wider { width: usize, rate: Sent },
-    /// The window tries fewer downloads.
+    /// The window tries fewer downloads than `width`, with which the link had `rate`.
     Narrower { width: usize, rate: Sent },
     /// The link was full at `rate`.
     Rest { until: Instant, rate: Sent },
@@ -109,12 +111,15 @@ impl Window {
         self.width = usize::try_from(rate / FAST).unwrap_or(usize::MAX).clamp(self.width, self.max);
     }
 
+    /// Judges the current step by the rates of the interval that has just ended, and chooses the next step and width.
     fn measured(&mut self, now: Instant, measured: Sent, clients: usize) {
         let rest = |width, rate| Step::Rest { until: now + if width > 1 { REST } else { LONG_REST }, rate };
+        // The rate is known if it is above half of the earlier peak, and exceeds that peak by no more than noise (a sixth).
         let is_known =
             measured.paced > 0 && (self.peak / 2 + 1..=self.peak + measured.all / 6).contains(&measured.all);
         self.peak = self.peak.max(measured.all);
         match self.step {
+            // More downloads gained nothing: try half of the earlier width, or rest if that width was one.
             Step::Wider { width, rate } if !is_gain((width, rate), (self.width, measured)) => {
                 self.width = width.div_ceil(2);
                 self.step = if width > 1 { Step::Narrower { width, rate } } else { rest(1, rate) };
@@ -125,13 +130,15 @@ impl Window {
                 self.width = width;
             }
             Step::Narrower { width, rate } => {
-                // An eighth is noise.
+                // Return to the earlier width if the rate fell by more than noise (an eighth).
                 if measured.all + rate.all / 8 < rate.all {
                     self.width = width;
                 }
                 self.step = rest(self.width, rate);
             }
+            // The rest ends early if the rate of the paced downloads falls to half.
             Step::Rest { until, rate } if now < until && measured.paced > rate.paced / 2 => {}
+            // Clients are waiting: try a wider window.
             _ if self.width < clients.min(self.max) => {
                 let factor = if self.is_far_from_full(measured) { 4 } else { 2 };
                 self.step = Step::Wider { width: self.width, rate: measured };

@@ -22,13 +22,14 @@ fn section(line: &str) -> Option<(&str, &str)> {
     Some(inside.split_once(':').unwrap_or((inside, "hosts")))
 }
 
-/// Whether `text` is an inventory. If a line could be the header of a list, it needs a variable of Ansible.
+/// Tells whether `text` is an inventory: it sets an `ansible_*` variable, has a section, or begins with a range of hosts.
+/// Only the variable counts if `has_header` says that a line could be the header row of a table, such as a CSV file.
 pub(in crate::import) fn is_ini(text: &str, has_header: bool) -> bool {
-    let is_own = |word: &str| word.starts_with("ansible_") && word.contains('=');
+    let is_var = |word: &str| word.starts_with("ansible_") && word.contains('=');
     let is_range = |word: &str| word.contains('[') && super::pattern::expand(word, super::MAX_NAMES).is_ok();
     let begins_with_range =
         lines(text).next().and_then(|(_, line)| line.split_whitespace().next()).is_some_and(is_range);
-    lines(text).any(|(_, line)| line.split_whitespace().any(is_own) || !has_header && section(line).is_some())
+    lines(text).any(|(_, line)| line.split_whitespace().any(is_var) || !has_header && section(line).is_some())
         || !has_header && begins_with_range
 }
 
@@ -45,14 +46,16 @@ fn assignment(line: usize, text: &str) -> Result<Written, Unreadable> {
     Ok((line, name.trim().to_owned(), Some(vec![unquoted(value.trim())])))
 }
 
+/// Parses the groups, hosts and variables of `text`, and adds remarks about them to `draft`.
 pub(in crate::import) fn read(
     text: &str,
     choices: &[Choice],
     draft: &mut Draft,
 ) -> Result<Inventory, Unreadable> {
     let mut inventory = Inventory::new(choices);
+    // The groups that exist: the built-in ones, and those with a section [GROUP] or [GROUP:children].
     let mut declared = HashSet::from(BUILT_IN);
-    // The groups that need a section, each with the first line that names it.
+    // The groups that a section or a list of children names, each with the first such line. All must be declared by the end.
     let mut named = BTreeMap::new();
     let mut group = "ungrouped";
     let mut kind = "hosts";

@@ -1,4 +1,4 @@
-//! Collects the [`Facts`] from the subjects and the swarm.
+//! Collects what this node and its swarm know about all machines into one snapshot of [`Facts`].
 
 use std::collections::{BTreeMap, BTreeSet, HashMap, HashSet};
 use std::net::IpAddr;
@@ -48,7 +48,7 @@ use crate::transfer::copies::own_root;
 /// Other nodes that a page knows, for when this one dies.
 const MAX_OTHERS: usize = 8;
 
-/// Reads all that the model needs.
+/// Reads the facts from which the crate `fleet` assesses each machine.
 #[derive(Clone)]
 pub(crate) struct FleetReader {
     status: Arc<StatusReader>,
@@ -285,10 +285,14 @@ impl FleetReader {
         else {
             return;
         };
-        let lacks_arch = error.is::<OtherArch>() && machine.arch.is_some();
-        machine.conditions.extend(lacks_arch.then_some(Condition::OtherArch));
-        if lacks_arch || has_script && !error.is::<OtherArch>() {
-            machine.conditions.push(Condition::NoRelease(error.to_string()));
+        let no_release = Condition::NoRelease(error.to_string());
+        if error.is::<OtherArch>() {
+            // An architecture that was only guessed above proves nothing.
+            if machine.arch.is_some() {
+                machine.conditions.extend([Condition::OtherArch, no_release]);
+            }
+        } else if has_script {
+            machine.conditions.push(no_release);
         }
     }
 
@@ -427,8 +431,9 @@ fn add_marks(
         let Some(name) = &machine.name else { continue };
         let state = machine.id.parse().ok().and_then(|mac: Mac| states.get(&mac));
         let remembered = ended.get(&name.to_ascii_lowercase()).copied();
-        let booted_at = state.map(|known| known.state.booted_at).max(remembered);
-        machine.mark = marks::of(heads, name, booted_at.unwrap_or(0));
+        // A boot ends the marks up to the generation that the machine knew then.
+        let ended_generation = state.map(|known| known.state.booted_at).max(remembered);
+        machine.mark = marks::of(heads, name, ended_generation.unwrap_or(0));
         if machine.mark.is_none() && marks::kind(heads, name).is_some() {
             machine.conditions.push(Condition::MarkHasEnded);
         }
@@ -437,7 +442,7 @@ fn add_marks(
     }
 }
 
-/// Adds the foreign images that machines are to boot.
+/// Adds the third-party image that the configuration gives each machine, and its one-time boot as `next_boot`.
 fn add_foreign(machines: &mut [MachineStatus], choice: Choice<'_>, orders: &Orders) {
     for machine in machines {
         let listed = machine.listed_name();
@@ -450,7 +455,7 @@ fn add_foreign(machines: &mut [MachineStatus], choice: Choice<'_>, orders: &Orde
     }
 }
 
-/// Adds what the machines boot next.
+/// Adds the version that each machine would get if it rebooted now.
 fn add_boots(machines: &mut [MachineStatus], choice: Choice<'_>, orders: &Orders) {
     let chooser = choice.chooser().with_orders(orders);
     for machine in machines.iter_mut().filter(|machine| !machine.is_operator()) {
@@ -485,6 +490,7 @@ fn add_waiting(machines: &mut Vec<MachineStatus>, waiting: Vec<(Option<Refusal>,
             IpAddr::V6(address) => Families::Ipv6(Prefix::of(address)),
         };
         let number = number_in(address.ip());
+        // A row has only the machine's 32-bit number. Leave it out if that would show another IPv6 address than the real one.
         let address = (families.main(number) == address.ip()).then_some(number);
         let name = is_free.then_some(name);
         machines.push(MachineStatus { id, name, address, families, conditions, ..MachineStatus::default() });

@@ -1,8 +1,9 @@
 //! Keeps the DHCPv6 lease of this machine's address. [`pxe::dhcp::v6::client`] has the rules.
 //!
-//! The address never changes with it. But a switch that guards addresses forwards only those whose lease it has seen.
+//! The machine keeps its address with or without a lease. It renews the lease because a switch that guards addresses
+//! forwards packets only from those whose lease it has seen.
 //!
-//! [`Ipv6LeaseClient`] reads `link`. In a fabric without IPv4 it alone writes its part of `faults`.
+//! [`Ipv6LeaseClient`] reads `link`. In a fabric without IPv4 it is the only task that sets the lease's fault in `faults`.
 
 use std::future::pending;
 use std::net::Ipv6Addr;
@@ -28,7 +29,7 @@ pub(crate) struct Ipv6LeaseClient {
     pub(crate) address: Ipv6Addr,
     pub(crate) events: Events,
     pub(crate) link: Reader<Link>,
-    /// `None` if the lease of IPv4 reports a refusal of the machine's number.
+    /// Takes the fault that a server has refused the lease. Is `None` in a fabric with IPv4, where the DHCPv4 client sets it.
     pub(crate) lease_fault: Option<FaultOutput>,
 }
 
@@ -40,7 +41,7 @@ impl Task for Ipv6LeaseClient {
     async fn run(&mut self) -> anyhow::Result<()> {
         let fabric = *FabricTag::of(self.options.trust_root.as_bytes()).as_bytes();
         let mut client = Client::running(self.identity, fabric, fastrand::u32(..), self.address);
-        // Open only during an exchange.
+        // The socket is open only while the client waits for an answer.
         let mut socket = None;
         let mut link = LinkWatch::new(self.link.clone())?;
         loop {
