@@ -1,7 +1,8 @@
 //! The `bootfabric` program.
 //!
 //! One binary with several roles, chosen by the name it is invoked with: the command line, `/init` of the first stage,
-//! `modprobe` there, the reader of a root that is not complete, and the units that wait for that root and for the network.
+//! `modprobe` of the first stage, the process that serves reads of a root that is still downloading, and the commands
+//! that wait for that download and for the network.
 
 use std::process::ExitCode;
 
@@ -10,8 +11,10 @@ use std::process::ExitCode;
 static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
 
 fn main() -> ExitCode {
-    // mimalloc's `no_thp` turns off huge pages with a flag that all children inherit. As PID 1, that would be the whole system.
+    // mimalloc's feature `no_thp` turns off transparent huge pages with a process flag that all children inherit.
+    // This call clears the flag: otherwise PID 1 would pass it on to the whole system.
     let _ = nix::sys::prctl::set_thp_disable(false);
+    // Templates are rendered in a child process of this program. In that child, this call does the work and exits.
     config::configuration::isolate_templates();
     let called_as = std::env::args_os().next().map(std::path::PathBuf::from);
     let called_as = called_as.as_deref().and_then(|path| path.file_name()).and_then(|name| name.to_str());

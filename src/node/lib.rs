@@ -91,7 +91,7 @@
 //! | `sightings` | `serve/sightings` | the PXE requests that this node has answered, in the swarm | restart | last |
 //! | `voucher` | `peers/vouchers/own` | this node's voucher | restart | first |
 //! | `closing` | `peers/vouchers/closing` | | restart | first |
-//! | `hardware` | `peers/hardware/memory` | the last report of each machine, in the store | restart | first |
+//! | `hardware` | `peers/hardware/cache` | the last report of each machine, in the store | restart | first |
 //! | `history` | `control/history` | `history` | restart | last |
 //! | `control` | `control/requests` | pauses of rollouts, in the swarm | restart | last |
 //!

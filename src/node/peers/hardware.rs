@@ -4,7 +4,7 @@
 //! it from the machine, whether that is its peer or not. An operator's node remembers the answers.
 
 pub(crate) mod local;
-pub(crate) mod memory;
+pub(crate) mod cache;
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -20,7 +20,7 @@ use serde::{Deserialize, Serialize};
 use tokio::sync::Semaphore;
 
 use self::local::Local;
-use self::memory::HardwareCache;
+use self::cache::HardwareCache;
 use super::ask::get;
 use crate::serve::route::HARDWARE;
 
@@ -111,13 +111,13 @@ pub(crate) struct Inventory {
     pub(crate) key: NodeKey,
     local: Local,
     /// Only the node of an operator's computer has one.
-    memory: Option<HardwareCache>,
+    cache: Option<HardwareCache>,
     public: Arc<Semaphore>,
 }
 
 impl Inventory {
-    pub(crate) fn new(swarm: SwarmHandle, key: NodeKey, local: Local, memory: Option<HardwareCache>) -> Self {
-        Self { swarm, key, local, memory, public: Arc::new(Semaphore::new(MAX_PUBLIC)) }
+    pub(crate) fn new(swarm: SwarmHandle, key: NodeKey, local: Local, cache: Option<HardwareCache>) -> Self {
+        Self { swarm, key, local, cache, public: Arc::new(Semaphore::new(MAX_PUBLIC)) }
     }
 
     /// Returns a report for each of `macs`, in their order, after [`TIMEOUT`] at the latest.
@@ -161,9 +161,9 @@ impl Inventory {
         let nodes = members.iter().filter(|member| wanted.is_some() && member.mac == wanted).take(2);
         let asking: Vec<_> = nodes.map(|member| Box::pin(self.ask(member))).collect();
         if asking.is_empty() {
-            let memory = self.memory.clone();
+            let cache = self.cache.clone();
             let Ok(Some((hardware, age))) =
-                tokio::task::spawn_blocking(move || memory?.recall(Mac(wanted?))).await
+                tokio::task::spawn_blocking(move || cache?.recall(Mac(wanted?))).await
             else {
                 return Report::offline(mac);
             };
@@ -172,10 +172,10 @@ impl Inventory {
         }
         let answer = tokio::time::timeout(TIMEOUT, select_ok(asking)).await.ok().context("timed out");
         let report = Report::of(mac, answer.and_then(|answer| Ok(answer?.0)));
-        if let (Some(memory), Some(mac), Some(hardware)) =
-            (self.memory.clone(), wanted, report.hardware.clone())
+        if let (Some(cache), Some(mac), Some(hardware)) =
+            (self.cache.clone(), wanted, report.hardware.clone())
         {
-            let _ = tokio::task::spawn_blocking(move || memory.keep(Mac(mac), &hardware)).await;
+            let _ = tokio::task::spawn_blocking(move || cache.keep(Mac(mac), &hardware)).await;
         }
         report
     }

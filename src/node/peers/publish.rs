@@ -32,7 +32,7 @@ const PEER_TIMEOUT: Duration = Duration::from_secs(3);
 const JOIN_TIMEOUT: Duration = Duration::from_secs(8);
 /// Timeout for the heads and records of peers. It is long enough to notice that a peer has just died.
 const CATCH_UP: Duration = Duration::from_secs(20);
-/// Interval between checks whether they have arrived.
+/// Interval between checks whether heads, records or objects have arrived from peers.
 const POLL: Duration = Duration::from_millis(20);
 
 /// Whether a node knows what the rest of its fabric knows.
@@ -74,7 +74,10 @@ pub struct Delivered {
     pub reach: Reach,
 }
 
-/// Carries out an operator's publications. It writes no subject: their writers learn of the new heads from the swarm.
+/// Carries out an operator's publications.
+///
+/// It writes no subject (a channel of state that the node's tasks share). The tasks that write subjects learn of the
+/// new heads from the swarm.
 pub(crate) struct Publisher {
     pub(crate) store: Store,
     pub(crate) swarm: SwarmHandle,
@@ -84,10 +87,11 @@ pub(crate) struct Publisher {
     pub(crate) settings: SettingsClient,
     pub(crate) catalog: Catalog,
     pub(crate) release: Reader<Option<Shared<KnownRelease>>>,
+    /// The number of connected nodes.
     pub(crate) connected: Reader<usize>,
     pub(crate) has_known_peers: Reader<bool>,
     pub(crate) started: Instant,
-    /// Held from checking what a publication replaces until the store follows its heads.
+    /// The lock that lets one publication at a time change the store, from `make_room` until `follow_heads` has ended.
     pub(crate) turn: Arc<Mutex<()>>,
 }
 
@@ -148,6 +152,7 @@ impl Publisher {
         delivered
     }
 
+    /// Stores the content and the heads of `publication`, sends the heads to the peers, and counts their confirmations.
     async fn deliver(&self, publication: Publication) -> anyhow::Result<Delivered> {
         let signed: Vec<Bytes> = publication.heads.iter().cloned().map(Bytes::from).collect();
         let publication = Arc::new(publication);
@@ -156,13 +161,14 @@ impl Publisher {
         let progress = published.progress();
         let explain = |error| progress.explain(error);
         published.added = self.add_content(Arc::clone(&publication)).await.map_err(explain)?;
-        let waiting = self.swarm.waiting();
+        let awaiting_admission = self.swarm.waiting();
         self.put_in_force(publication, &signed).await.map_err(explain)?;
 
-        let rest = self.apply(&published.added, turn).await;
-        published.extend(rest.map_err(|error| Progress::InForce.explain(error))?);
+        let cleanup = self.apply(&published.added, turn).await;
+        published.extend(cleanup.map_err(|error| Progress::InForce.explain(error))?);
+        // A node without peers waits for one if it has had peers before, or if the heads now admit a waiting machine.
         if self.has_known_peers.get()
-            || waiting.iter().any(|machine| self.swarm.heads(|heads| heads.admits(machine.node)))
+            || awaiting_admission.iter().any(|machine| self.swarm.heads(|heads| heads.admits(machine.node)))
         {
             let _ = timeout(PEER_TIMEOUT, self.connected.until(|peers| *peers > 0)).await;
         }
@@ -177,6 +183,7 @@ impl Publisher {
         self.catalog.images_in_use().into_iter().flatten().chain(own).collect()
     }
 
+    /// Frees space on a full disk: deletes the files of the versions that `publication` removes, unless they are in use.
     async fn make_room(&self, publication: Arc<Publication>) -> anyhow::Result<Published> {
         let store = self.store.clone();
         let trust_root = self.trust_root;
@@ -210,7 +217,8 @@ impl Publisher {
         Ok(self.swarm.put_heads(signed).await?)
     }
 
-    /// Makes the store, the exchange and the settings follow the heads. Returns what that has removed.
+    /// Removes the releases that are no longer needed, serves the `added` blobs to peers, and applies the current settings.
+    /// Returns what it has removed from the store.
     async fn apply(&self, added: &[BlobId], turn: MutexGuard<'_, ()>) -> anyhow::Result<Published> {
         let lock = self.lock.lock().await;
         let store = self.store.clone();
@@ -246,6 +254,7 @@ impl Publisher {
         for bytes in signed.iter().filter(|bytes| !may_lose(bytes)) {
             let DatedHead { head, basis, .. } = DatedHead::read(bytes)?;
             let history = basis.map_or_else(|| History::unknown_before(&head), |basis| basis.history);
+            // The change stands if the current head has the same target, or if the history of that head includes the change.
             let keeps_it = |known: &KnownHead| {
                 known.head.target == head.target || known.basis.history.includes(&history)
             };

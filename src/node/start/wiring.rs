@@ -39,7 +39,7 @@ use crate::peers::diagnostics::journal::{Journal, Recorder};
 use crate::peers::diagnostics::{self, Collector};
 use crate::peers::hardware::Inventory;
 use crate::peers::hardware::local::Local;
-use crate::peers::hardware::memory::HardwareCache;
+use crate::peers::hardware::cache::HardwareCache;
 use crate::peers::members::OwnFacts;
 use crate::peers::settings::activate;
 use crate::serve::own_files::OwnFiles;

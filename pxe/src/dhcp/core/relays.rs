@@ -1,4 +1,4 @@
-//! Remembers the addresses of relays, so that no client gets one, and knows the relays that pose as the server.
+//! Remembers the addresses of relays, so that no client gets one, and recognises messages that name a relay as the server.
 //!
 //! Behind a relay a node sees no ARP, and routers that share a gateway each relay from an address of their own.
 //! A relay with a *server identifier override* (RFC 5107) wants its own address in the replies, so that renewals pass
@@ -12,7 +12,7 @@ use crate::dhcp::config::Network;
 use crate::dhcp::packet::{OptionCode, Packet};
 use crate::dhcp::probe;
 
-/// Most relays remembered in the pool of one subnet. It has two or four, and anybody can forge more.
+/// Most relays remembered in the pool of one subnet. A subnet has two or four relays, and anybody can forge more.
 const MAX_RELAYS: usize = 8;
 
 /// The relays whose addresses lie in a pool, by subnet. The one that has relayed last comes last.
@@ -35,7 +35,7 @@ impl Relays {
 }
 
 impl Core {
-    /// Notes the addresses of the relay that has forwarded `packet`, and withdraws an offer of one.
+    /// Remembers those addresses of the relay of `packet` that lie in a pool, and withdraws any offer of such an address.
     pub(super) fn note_relay(&mut self, packet: &Packet, arrival: Arrival) {
         if packet.giaddr.is_unspecified() {
             return;
@@ -54,23 +54,29 @@ impl Core {
         request.names_relay() && self.requests_own_lease(request)
     }
 
-    /// Whether a client on this link takes such an offer. Its broadcast has not passed the relay, which is a router.
+    /// Whether a client on this link takes an offer of this fabric, and names a router of the link as its `server`.
+    ///
+    /// The client's broadcast has not passed the relay on that router, so it carries no server identifier override.
     pub(super) fn takes_offer_through_router(&self, request: &Request, server: Ipv4Addr) -> bool {
         self.is_router(server) && self.requests_own_lease(request)
     }
 
-    /// Returns the server that has sent a reply. If a node's reply names a router, the node is the next server.
+    /// Returns the address of the server that has sent `reply`, which is usually its server identifier.
+    ///
+    /// If a node's reply has a router of this link as its server identifier, the result is `siaddr` ("next server").
     pub(super) fn server_of(&self, reply: &Packet) -> Option<Ipv4Addr> {
         let named = reply.address_option(OptionCode::ServerIdentifier)?;
         let is_of_node = probe::marked_fabric(reply).is_some() && !reply.siaddr.is_unspecified();
         Some(if is_of_node && self.is_router(named) { reply.siaddr } else { named })
     }
 
+    /// Whether the client requests the address that the lease table holds for it.
     fn requests_own_lease(&self, request: &Request) -> bool {
         let requested = request.packet.address_option(OptionCode::RequestedIpAddress);
         self.table.get(&request.holder()).is_some_and(|lease| Some(lease.address) == requested)
     }
 
+    /// Whether `address` is a router of this node's own link, whose subnet is the first in the settings.
     fn is_router(&self, address: Ipv4Addr) -> bool {
         self.settings.subnets.first().is_some_and(|link| link.subnet.routers.contains(&address))
     }

@@ -3,8 +3,9 @@
 //! Contract: call [`Client::poll`] after each input, and at [`Client::deadline`] at the latest. Times are those of one
 //! monotonic clock.
 //!
-//! The client ignores all other servers, whose addresses contain no number. A running machine never gives its address up:
-//! the machine asks for the address for as long as it runs, so that switches which guard addresses keep their binding.
+//! The client ignores servers outside its fabric: their leases do not contain the machine's *number*, the IPv4 address from
+//! which the fabric makes the IPv6 address. A running machine never gives its address up: the machine asks for the
+//! address for as long as it runs, so that switches which guard addresses keep their binding.
 
 use std::net::Ipv6Addr;
 use std::time::Duration;
@@ -23,7 +24,7 @@ const PAUSES: [u64; 11] = [1, 1, 2, 4, 4, 4, 8, 8, 16, 32, 64];
 const MAX_REQUESTS: usize = 4;
 /// Shortest lease, whatever a server says: with a shorter one the client would renew constantly.
 const MIN_LEASE: Duration = Duration::from_secs(10);
-/// The id of its only association.
+/// The IAID of the client's only identity association (IA_NA).
 const ASSOCIATION: [u8; 4] = [0, 0, 0, 1];
 
 /// What a node has answered.
@@ -35,7 +36,7 @@ pub enum Outcome {
         address: Ipv6Addr,
         /// The length of the lease.
         lifetime: Duration,
-        /// The rest of its network.
+        /// The machine's other network settings, such as its name and its IPv4 router.
         grant: Grant,
     },
     /// The node at this address refuses the address of a running machine.
@@ -55,13 +56,18 @@ enum State {
 /// The client of one interface.
 #[derive(Debug)]
 pub struct Client {
+    /// The client's DUID.
     id: Vec<u8>,
+    /// The server DUID that all nodes of the fabric share.
     server: Vec<u8>,
+    /// A counter of exchanges with a random start. Its low 24 bits are the transaction ID.
     transaction: u32,
     state: State,
-    /// Packets of this exchange, and when the first was sent.
+    /// The number of packets sent in this exchange.
     sent: usize,
+    /// The time of the first packet of this exchange.
     began_at: Duration,
+    /// The time at which the next packet is due.
     send_at: Duration,
 }
 
@@ -181,6 +187,7 @@ impl Client {
         if !is_ours {
             return None;
         }
+        // Nodes send the network settings as boot file parameters (RFC 5970 §3.2).
         let grant = Grant::decode(options.get(OptionCode::OptBootfileParam)?)?;
         let lease = options.association()?.lease.filter(|(_, lifetime)| !lifetime.is_zero());
         match (MessageType::from(kind), self.state, lease) {

@@ -1,16 +1,17 @@
 //! Renders the boot script as a configuration of GRUB.
 //!
-//! It loads by TFTP, because the signed GRUB of Debian has no HTTP. So it cannot wait for its turn at a busy peer, and
-//! goes on to the next one. It loads the kernel only once: under Secure Boot, Debian 12's frees the memory of a second one.
+//! The script loads by TFTP, because the signed GRUB of Debian has no HTTP. So the script cannot wait for its turn at a
+//! busy peer, and goes on to the next peer. Once the kernel is loaded, a retry loads only the first stage: under Secure
+//! Boot, Debian 12's GRUB frees the memory of a second kernel.
 
 use machine::disk::grub::{quoted, quoted_line};
 use model::crowd::script::MAX_SCRIPT_PEERS;
 
 use super::{Script, printable};
 
-/// The pauses in seconds after each round over all peers. Then the machine reboots, and so asks for another script.
+/// The pauses in seconds after each round over all peers. After the last, the machine reboots and asks for another script.
 const PAUSES: &str = "1 2 4 8 16 30";
-/// Stands for the MAC address while the kernel command line is quoted.
+/// A placeholder for the MAC address. `$net_default_mac` replaces it after quoting, so that GRUB expands that variable.
 const MAC: &str = "MAC-OF-THE-CARD";
 
 impl Script<'_> {
@@ -18,6 +19,7 @@ impl Script<'_> {
     pub(crate) fn render_for_grub(&self) -> String {
         let peers: Vec<String> =
             self.peers.iter().take(MAX_SCRIPT_PEERS).map(|peer| peer.ip().to_string()).collect();
+        // `retaining` adds the kernel argument that keeps the first stage in memory, where that is possible.
         let line = quoted_line(&self.retaining(self.kernel_cmdline(MAC, "")));
         let line = line.replace(&format!("bootfabric.mac={MAC}"), "bootfabric.mac=$net_default_mac");
         format!(

@@ -15,7 +15,7 @@ use crate::own::sources::RootSources;
 use crate::peers::boot_logs::BootLogs;
 use crate::peers::differences::Differences;
 use crate::peers::hardware::Inventory;
-use crate::peers::hardware::memory::HardwareCollector;
+use crate::peers::hardware::cache::HardwareCollector;
 use crate::peers::publish::Publisher;
 use crate::peers::rollouts::RolloutRequests;
 use crate::start::running::Stop;

@@ -2,8 +2,10 @@
 
 use std::path::Path;
 
-/// Reads a whole backup. Its list of contents must survive a round trip.
+/// Verifies the backup at `path`, and asserts that its manifest survives a round trip through JSON.
+/// Returns `None` if the backup is unreadable or invalid.
 pub fn verify(path: &Path) -> Option<()> {
+    // The closure makes a progress bar that shows nothing.
     let manifest = super::read::verify(path, &|_, _| Box::new(drop::<u64>)).ok()?.manifest;
     let again = serde_json::to_vec(&manifest).and_then(|list| serde_json::from_slice(&list));
     assert_eq!(Some(manifest), again.ok());

@@ -1,6 +1,8 @@
-//! The last hardware report of each machine, on an operator's computer. Its serial number matters most when it is dead.
+//! Caches the last hardware report of each machine on an operator's computer, so that the operator can still look up
+//! the serial number of a dead machine.
 //!
-//! [`HardwareCollector`] reads `members`, and asks each machine once after its boot. It writes no subject.
+//! [`HardwareCollector`] watches the list of members, and asks each machine after its boot until it gets a report.
+//! It writes no subject (a channel of state that the node's tasks share).
 
 use std::collections::BTreeSet;
 use std::fs;
@@ -22,12 +24,12 @@ use crate::supervisor::{OnFailure, Stops, Task};
 const DIRECTORY: &str = "hardware";
 /// Most files, of a few KiB each: in an open fabric anybody can invent machines.
 const MAX_MACHINES: usize = 16_384;
-/// How long a machine runs before it is asked. Switches announce their ports every 30 s.
+/// How long a machine runs before it is asked. The report names switch ports, which LLDP announces every 30 s.
 const SETTLE: Duration = Duration::from_secs(45);
 /// Pause between two machines, so that thousands cost the network little.
 const PACE: Duration = Duration::from_millis(100);
 
-/// A file for each machine.
+/// The directory of cached reports, with one JSON file for each MAC address.
 #[derive(Debug, Clone)]
 pub(crate) struct HardwareCache(PathBuf);
 
@@ -77,22 +79,24 @@ impl Task for HardwareCollector {
     const STOPS: Stops = Stops::First;
 
     async fn run(&mut self) -> anyhow::Result<()> {
-        let mut asked = BTreeSet::<NodeId>::new();
+        // The nodes whose hardware is known. All others are asked again in the next round.
+        let mut reported = BTreeSet::<NodeId>::new();
         loop {
-            let has_news = |members: &Arc<[Member]>| machines(members) != asked;
+            let has_news = |members: &Arc<[Member]>| machines(members) != reported;
             self.members.until(has_news).await;
             let members = self.members.get();
             let present = machines(&members);
-            asked.retain(|node| present.contains(node));
-            if asked == present {
+            reported.retain(|node| present.contains(node));
+            if reported == present {
                 continue;
             }
             sleep(SETTLE).await;
             for info in members.iter().map(|member| &member.info).filter(|info| present.contains(&info.node))
             {
-                let Some(mac) = info.mac.filter(|_| !asked.contains(&info.node)) else { continue };
+                let Some(mac) = info.mac.filter(|_| !reported.contains(&info.node)) else { continue };
+                // `report` also writes the answer to the cache.
                 if self.inventory.report(&Mac(mac).to_string()).await.hardware.is_some() {
-                    asked.insert(info.node);
+                    reported.insert(info.node);
                 }
                 sleep(PACE).await;
             }
@@ -100,7 +104,7 @@ impl Task for HardwareCollector {
     }
 }
 
-/// Returns the nodes of the `members` that are machines.
+/// Returns the nodes of the `members` that are machines: those that run a release and have a MAC address.
 fn machines(members: &[Member]) -> BTreeSet<NodeId> {
     let all = members.iter().map(|member| &member.info);
     all.filter(|info| info.release.is_some() && info.mac.is_some()).map(|info| info.node).collect()
