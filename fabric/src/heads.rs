@@ -198,7 +198,7 @@ impl Heads {
         if self.trust_root == Some(trust_root) && self.vouchers.is_empty() {
             let mut next = self.clone();
             for bytes in signed {
-                // Whatever is wrong with a head makes the two differ.
+                // An invalid head stays out of `next`, so the comparison below fails and the table is built anew.
                 let _ = next.merge(bytes);
             }
             if next.to_store() == signed && next.revoked == self.revoked {
@@ -262,7 +262,7 @@ impl Heads {
         if !is_verified(id) {
             signed.verify_cached(&trust_root, &mut self.grant)?;
         }
-        // No offence: programs that do not know these names pass them on.
+        // This error is no offence: a program that does not know which names need the root key forwards such heads.
         if new.head.needs_root() && !self.is_root(new.operator) {
             let why = format!("only the root key may sign `{name}`");
             return Err(TrustError::Invalid { what: "head", why }.into());
@@ -334,10 +334,10 @@ impl Heads {
         known.max(self.archived_generation(name)).saturating_add(1)
     }
 
-    /// Returns the sum of the generations of all heads except memberships, and of all archived ones.
+    /// Returns the sum of the generations of the heads. Archived heads still count; memberships do not.
     /// A table with a lower epoch lacks a head that a table with a higher epoch has.
     ///
-    /// The heads that are not revocations count less than one revocation together, so the epoch never falls.
+    /// A revocation removes heads, but counts more than all heads of other kinds together. So the epoch never falls.
     #[must_use]
     pub fn epoch(&self) -> u64 {
         let start = self.archived_weight().saturating_add(self.archives.len() as u64);
@@ -383,7 +383,7 @@ impl Heads {
     }
 
     /// Returns the signed head that has withdrawn `membership`, if that is a valid membership of `node`.
-    /// A head that gives the name to another node does not count: a refusal carries no membership.
+    /// A head that gives the name to another node does not count: it is a membership, which a refused node must not get.
     pub(crate) fn withdrawal_of(&self, membership: &[u8], node: NodeId) -> Option<&Bytes> {
         let old = Signed::<DatedHead>::decode(membership).ok()?.verify(&self.trust_root?).ok()?.head;
         let (_, member) = old.membership()?;

@@ -229,7 +229,7 @@ pub(crate) fn run(args: &Args) -> anyhow::Result<()> {
     }
 }
 
-/// Returns the request of a proposed command, with the `files` that it brings; `None` if there is no such proposal.
+/// Returns the request of a proposed `config set` with its `files`, or of a `config undo` without files; otherwise `None`.
 pub(super) fn request(args: &Args, files: Option<ConfigurationFiles>) -> anyhow::Result<Option<Request>> {
     Ok(match (&args.command, files) {
         (Command::Set { args, waves }, Some(files)) => {
@@ -378,7 +378,7 @@ fn show(args: &ShowArgs) -> anyhow::Result<()> {
     };
     let os = args.os.as_deref().map_or_default(Os::named);
     let values = |name: &str| explain(&files, name, &os).map_err(|problem| anyhow::anyhow!("{problem}"));
-    // Reading the whole configuration takes seconds for thousands of machines.
+    // Try the name as typed first: resolving it reads the whole configuration, which takes seconds for thousands of machines.
     let (node, mut explained) = if let Some(explained) = values(node)? {
         (node.clone(), explained)
     } else {

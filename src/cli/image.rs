@@ -149,7 +149,7 @@ fn default_version(fabric: &Fabric, name: &str, arch: Arch) -> anyhow::Result<St
     }
 }
 
-/// Returns the newest version of the image `name` for `arch` that was built here or elsewhere.
+/// Returns the newest version of the image `name` for `arch`, ignoring third-party (foreign) versions.
 fn last_version(fabric: &Fabric, name: &str, arch: Arch) -> anyhow::Result<Option<Version>> {
     let is_meant = |candidate: &Version| {
         candidate.name == name && candidate.arch == arch.to_string() && !candidate.is_foreign()
@@ -307,7 +307,7 @@ fn list(args: &ListArgs) -> anyhow::Result<()> {
     print_table(&table)
 }
 
-/// Describes which machines boot a version, and why: "machines" includes those that the configuration does not list.
+/// Describes which machines boot a version, and why. It gives no count if unlisted machines boot the version too.
 fn state(version: &Version, cohorts: &[Cohort]) -> String {
     let BootedBy { named, others } = version.booted_by;
     let uses = uses(version, cohorts);

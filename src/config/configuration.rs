@@ -33,6 +33,8 @@
 //!
 //! [`Configuration::read`] reads and checks the configuration. DHCP, the boot script and `machine::system` query the result.
 //! `docs/03-configuration/02-machines.md` describes the format.
+//!
+//! A *text* is a TOML file of the configuration. A *layer* is the settings of one section, such as `[all]` or a group.
 
 pub(crate) mod admission;
 pub mod bmc;
@@ -108,16 +110,16 @@ use text::{Mistake, Texts};
 pub struct Configuration {
     /// Whether this version can parse the configuration. If not, all other fields have their defaults.
     understood: bool,
-    /// The field `strangers`; `None` if it is not set.
+    /// The field `strangers`, which says whether unlisted machines may boot; `None` if it is not set.
     strangers: Option<bool>,
     admit: Option<admission::Admit>,
-    /// Only a signed configuration has it.
+    /// The secret from which `admit = "listed"` derives the keys of machines. Only a signed configuration has it.
     list_secret: Option<[u8; 32]>,
     /// The fabric's own subnet.
     pub(crate) link: Subnet,
     /// Subnets behind relays.
     relayed: Vec<Subnet>,
-    /// The index of each of them by its first address. They do not overlap.
+    /// The index into `relayed` of each subnet, by its first address. The subnets do not overlap.
     relayed_from: BTreeMap<Ipv4Addr, usize>,
     has_ipv4: bool,
     ports: Ports,
@@ -143,7 +145,7 @@ pub struct Configuration {
     /// The groups whose settings unlisted machines have. Only [`Self::for_outside_host`] gives them any.
     unlisted_groups: Vec<String>,
     pub(crate) list: Arc<MachineList>,
-    /// All files, for templates and contents.
+    /// All files except the TOML files: templates and contents.
     pub(crate) files: Arc<ConfigurationFiles>,
     /// The names of the secret files.
     secrets: Arc<BTreeSet<String>>,
@@ -260,7 +262,8 @@ impl Configuration {
         }
     }
 
-    /// Reads all but the texts of the `known` list; `None` if that is not the list of `files`, or they have a problem.
+    /// Reads the configuration, but reuses the `known` machine list instead of parsing the texts that hold only machines and
+    /// devices. Returns `None` if `files` would give another list, or have a problem.
     fn around(
         known: &Arc<MachineList>,
         files: &ConfigurationFiles,
@@ -312,7 +315,7 @@ impl Configuration {
         self.named_layers().map(|(_, layer)| layer)
     }
 
-    /// Returns the same, each with the name of its section, which is empty for `[all]`.
+    /// Returns the system settings of all sections, each with the name of its section, which is empty for `[all]`.
     pub(crate) fn named_layers(&self) -> impl Iterator<Item = (&str, &SystemLayer)> {
         let named = self
             .groups
@@ -486,7 +489,7 @@ impl Configuration {
         &self.link
     }
 
-    /// Whether a section sets the pools of the fabric's own subnet. Otherwise it has that of the settings.
+    /// Whether a section sets the pools of the fabric's own subnet. Otherwise the subnet has the pool of the settings.
     pub fn names_own_pool(&self) -> bool {
         self.names_own_pool
     }
@@ -545,7 +548,7 @@ impl Configuration {
         self.layers().any(|layer| layer.agent.opens_ports())
     }
 
-    /// Whether nodes may have kernel arguments of their own.
+    /// Whether the configuration lists any machine, so that what a client boots may depend on which machine it is.
     pub fn distinguishes_machines(&self) -> bool {
         self.len() > 0
     }
@@ -605,7 +608,7 @@ pub fn room_for_kernel_args(files: &ConfigurationFiles) -> usize {
         let read = Configuration::in_any_fabric(files)?;
         read.names().map(Some).chain([None]).map(|name| read.kernel_args(name).len()).max()
     };
-    // One byte is the space behind them.
+    // One byte is for the space that separates the added arguments from the others.
     words::SHORT_KERNEL_ARGS.saturating_sub(longest().unwrap_or(0) + 1)
 }
 

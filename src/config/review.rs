@@ -16,7 +16,7 @@
 //! | `user_data` | what cloud-init would ignore, or repeat at each boot |
 //! | `accounts`, `infiniband`, `kernel_args`, `modules`, `mounts`, [`ssh_keys`], `sysctl`, `units` | such entries of one kind each |
 //!
-//! Nodes make none of them. A signed configuration keeps applying when images come and go, and when checks are added.
+//! Nodes run none of these checks. So a signed configuration keeps applying when images come and go, and when checks are added.
 
 mod accounts;
 pub mod boot;
@@ -80,7 +80,7 @@ pub struct Checks<'a> {
     pub members_vouch: bool,
     /// Whether files that anybody on the switch could get may have private keys.
     pub allows_private_keys: bool,
-    /// Whether to try every machine, however long it takes.
+    /// Whether to render each template for every machine. Otherwise a costly template is tried for fewer.
     pub is_thorough: bool,
 }
 
@@ -103,7 +103,7 @@ enum Remark {
 }
 
 impl Findings {
-    /// Joins the findings with the releases for x86-64 and for arm64.
+    /// Merges the findings of two checks: one against the releases for x86-64, and one against those for arm64.
     ///
     /// The configuration does not say which architecture a machine has. So a fault on only one of them becomes a note.
     pub fn of_both(x86: Self, arm: Self) -> Self {
@@ -146,7 +146,7 @@ impl<'a> Kind<'a> {
         self.machines.first().copied().flatten()
     }
 
-    /// Returns the names of that machine's layers, for [`Places::problem`].
+    /// Returns the names of the first machine's layers, for [`Places::problem`]. The empty name stands for `[all]`.
     fn layers(&self, configuration: &'a Configuration) -> Vec<&'a str> {
         let groups = configuration.groups_of(self.first()).iter().map(String::as_str);
         std::iter::once("").chain(groups).chain(self.first()).collect()
@@ -252,7 +252,7 @@ impl Configuration {
         .0)
     }
 
-    /// Sorts all machines that may boot into kinds.
+    /// Groups all machines that may boot into kinds: by their layers, their image, and whether they serve time to others.
     fn kinds(&self) -> Vec<Kind<'_>> {
         let mut has_more: BTreeMap<*const SystemLayer, bool> = BTreeMap::new();
         let mut has_more = |layer: &&Arc<SystemLayer>| {
@@ -397,6 +397,7 @@ fn drop_consequences(problems: &mut Vec<Problem>, causes: &[Problem]) {
     let hides_all = causes.iter().any(|cause| cause.field.is_empty());
     let invalid: HashSet<&str> = causes.iter().flat_map(|cause| cause.field.split('.').skip(1)).collect();
     problems.retain(|problem| {
+        // `inputs` are the fields whose absence could cause this problem.
         let inputs: &[&str] = match problem.field.split_once('.') {
             Some(("network", _)) => &["network", "address", "group"],
             Some((table, _)) => &[table, "group"],

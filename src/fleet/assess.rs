@@ -27,7 +27,7 @@ use crate::facts::{Condition, ConfigProblem, Impact};
 const SILENT: u64 = 120;
 /// Replaces [`SILENT`] while the kernel starts, which takes minutes on machines with much memory.
 const SILENT_KERNEL: u64 = 240;
-/// Seconds after which a machine needs a person although it makes steps, or waits for its turn at busy nodes.
+/// Seconds after which a boot needs a person even if the machine still makes steps, or only waits for a busy node.
 const TOO_LONG: u64 = 900;
 /// Seconds that the firmware of a server may take until it asks for an address.
 const FIRMWARE: u64 = 900;
@@ -104,6 +104,7 @@ pub(crate) enum Finding<'a> {
         symptom: &'a Symptom,
         is_operator: bool,
     },
+    /// The machine waits to be admitted, or is revoked.
     /// `id` is empty if the machine's report was cut short, or if it asks other nodes.
     Waiting {
         id: &'a str,
@@ -112,7 +113,7 @@ pub(crate) enum Finding<'a> {
     Booting(MissingStep, Pace),
     /// The machine's image has no release for its architecture.
     OtherArch,
-    /// A stage before the first stage has failed, or a phase of it.
+    /// A step of the boot before the first stage has failed, or a phase of the first stage.
     Failed(&'a Failure),
     Upgrading(&'a RolloutStatus, &'a RolloutMachine),
     StuckInRollout(&'a RolloutStatus, &'a RolloutMachine),
@@ -159,7 +160,7 @@ impl<'a> Findings<'a> {
         self.addresses.get(machine.id.as_str()).copied()
     }
 
-    /// Returns the generation that goes in waves.
+    /// Returns the generation of the candidate configuration that machines are getting in waves.
     pub(crate) fn in_waves(&self) -> Option<u64> {
         self.waves.and_then(|waves| waves.target_candidate().and(waves.candidate_generation()))
     }
@@ -182,6 +183,7 @@ impl<'a> Findings<'a> {
         }
     }
 
+    /// Returns `Marked` if the machine's mark explains its condition, else the finding without the mark.
     fn marked(&self, machine: &'a MachineStatus) -> Finding<'a> {
         let found = self.unmarked(machine);
         let Some(mark) = &machine.mark else { return found };
@@ -231,6 +233,7 @@ impl<'a> Findings<'a> {
             }
         }
         let age = machine.age.unwrap_or(0);
+        // Just after a boot, the node is offline for a moment while the system's service takes over from the first stage.
         let hands_over = age < JUST_BOOTED && machine.offline_for.unwrap_or(age) < GRACE;
         let waits = matches!(machine.config, ConfigProgress::Waits(_));
         let is_applying = waits || machine.configured.is_some_and(|own| own < self.generation);
@@ -266,7 +269,8 @@ impl<'a> Findings<'a> {
     }
 }
 
-/// Finds a machine that the fabric refuses. Its node asks members, and its first stage tells its boot server.
+/// Returns `Waiting` if the machine is not admitted, or is revoked. Its id comes from its node's request to a member,
+/// else from its first stage's report to the node that boots it.
 fn admission(machine: &MachineStatus) -> Option<Finding<'_>> {
     let request = machine.admission();
     let is_revoked = machine.is_revoked() || request.is_some_and(|request| request.is_revoked);
@@ -279,7 +283,7 @@ fn admission(machine: &MachineStatus) -> Option<Finding<'_>> {
     }
 }
 
-/// Returns the finding of a machine that has no state.
+/// Returns the finding of a machine for which no boot stage is on record.
 fn unseen(machine: &MachineStatus) -> Finding<'_> {
     if machine.foreign_image.is_some() {
         // No node renews the state of such a machine, so it expires.
@@ -291,7 +295,7 @@ fn unseen(machine: &MachineStatus) -> Finding<'_> {
     }
 }
 
-/// Returns the failure of the boot that is under way. A state keeps older ones until the machine runs.
+/// Returns the failure of the boot that is under way. `machine.failure` may be that of an earlier attempt.
 fn failure(machine: &MachineStatus, stage: BootStage) -> Option<&Failure> {
     let failure = machine.failure.as_ref()?;
     let is_current = match failure.kind {

@@ -213,7 +213,7 @@ pub fn build_with(
     assemble(request, inputs, wanted, shim, place, progress)
 }
 
-/// What a version is made of. A build reads it from files, and a changed root takes the rest from its earlier version.
+/// The parts of a version. A build reads them from files. An update of the root takes the others from the earlier version.
 pub(crate) struct BuildInputs {
     pub(crate) arch: Arch,
     pub(crate) root: Root,
@@ -227,9 +227,9 @@ pub(crate) struct BuildInputs {
     pub(crate) known: Versions,
 }
 
-/// Checks the `inputs`, and makes a version of them. Every root takes this way.
+/// Checks the `inputs`, and makes a version of them. A build uses this, and so does an update that changes the root.
 ///
-/// The supplies stand in for the root, the kernel, the program, the tools and the loaders of `request`.
+/// The `inputs` replace the root, the kernel, the program, the tools and the loaders of `request`.
 pub(crate) fn assemble(
     request: &BuildRequest,
     inputs: BuildInputs,
@@ -339,7 +339,7 @@ fn keep_ids(root: &mut Root, place: &BuildStore) -> anyhow::Result<Option<String
         .then(|| format!("To keep the ids of {version}, the build has changed {}.", shifts.join(", "))))
 }
 
-/// Adds shim and GRUB to `loaders`, if the image is to have them. Returns what [`shim::complete`] does.
+/// Adds shim and GRUB to `loaders`, if the image is to have them. Returns a note for the operator; `None` without a shim.
 fn add_shim(
     request: &BuildRequest,
     source: &ShimSource,
@@ -388,7 +388,7 @@ fn pack_root(
     let (content, packed) = root.pack(add_modules, effort, earlier, &squashfs, progress)?;
     let from = from.filter(|_| packed.reused > 0);
     let reused = from.map(|from| Reused { from, bytes: packed.reused, new_bytes: packed.compressed });
-    // This is the reader of the first stage, so a root that exceeds its limits fails here.
+    // The first stage reads roots with `Tree` too, so a root that exceeds the reader's limits fails here and not at boot.
     let file = std::fs::File::open(&squashfs)?;
     let holes = Tree::of_file(&file).context("machines could not read the root")?.holes();
     progress.begin(Step::Store, Some(file.metadata()?.len()));
@@ -399,6 +399,7 @@ fn pack_root(
 
 /// Computes how much memory machines need for `release`.
 pub(crate) fn set_memory_needed(release: &mut Release) {
+    // `needed_mib` takes the present value as a minimum.
     release.memory_needed_mib = 0;
     let needed = root_memory::needed_mib(release, release.root_mode);
     release.memory_needed_mib = u32::try_from(needed).unwrap_or(u32::MAX);

@@ -167,9 +167,9 @@ pub(crate) struct Root {
     plan: Plan,
     /// The files with content that are left out.
     dropped: Vec<Vec<u8>>,
-    /// The whiteouts that an overlay hides.
+    /// The names that a directory lists but that lead to nothing, such as the whiteouts of an overlay.
     hidden: Vec<Vec<u8>>,
-    /// The parts of kernels in archives, in its directory `root`.
+    /// A temporary directory with the kernel files from archives. Its subdirectory `root` has them at their paths in the root.
     kernels: Option<TempDir>,
     /// The root's SELinux policy, if its init loads one.
     policy: Option<Policy>,
@@ -244,7 +244,7 @@ impl Root {
         Ok(root)
     }
 
-    /// Fails if the source has changed since the survey began. That is also the cause of any other error since then.
+    /// Fails if the source has changed since the survey began. Such a change explains other errors, so callers report it first.
     fn check_unchanged(&self) -> anyhow::Result<()> {
         self.archives.iter().try_for_each(ArchiveFile::check_unchanged)?;
         self.snapshot.iter().try_for_each(Snapshot::check_unchanged)
@@ -467,7 +467,7 @@ fn is_for_boot(path: &str) -> bool {
     is_part_of_kernel(path) || microcode::is_part(path) || shim::is_part(path)
 }
 
-/// Returns the file in `dir` that keeps a part of a kernel: the member `place`, a layer and a number.
+/// Returns the path in `dir` for an extracted kernel file: the member with this `number` in the archive of `layer`.
 fn part_of_kernel(dir: &TempDir, (layer, number): (usize, usize)) -> PathBuf {
     dir.path().join(format!("{layer}-{number}"))
 }

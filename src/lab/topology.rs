@@ -352,7 +352,7 @@ impl Topology {
         }
         let mut mistakes = Mistakes::default();
         topology.add_twin(settings, &mut mistakes)?;
-        // What a twin lacks would give many more mistakes.
+        // If the twin could not be added, the checks would report all its missing switches and machines too.
         if mistakes.0.is_empty() {
             topology.simplify_light_machines(&mut mistakes);
             topology.check(&mut mistakes);
@@ -378,6 +378,7 @@ impl Topology {
                         let last = u16::from_be_bytes([e, f]).wrapping_add(number - 1).to_be_bytes();
                         Mac([a, b, c, d, last[0], last[1]])
                     }
+                    // `netlab` numbers the MAC addresses of hosts from 1, so those of machines begin above 0x8000.
                     None => Mac::numbered(own | 0x8000),
                 };
                 let name = name.get_ref();
@@ -388,7 +389,7 @@ impl Topology {
         machines
     }
 
-    /// Returns the names of all switches, hosts and machines, each with its kind. [`TOP`] has no uplink to impair.
+    /// Returns the names of all switches, hosts and machines, each with its kind: [`TOP`] for a switch without an uplink.
     #[must_use]
     pub fn kinds(&self) -> BTreeMap<String, String> {
         let switches = self.switch.iter().map(|(name, switch)| {
@@ -499,7 +500,8 @@ fn similar_field(before: &str) -> &'static str {
 /// Returns whether `name` matches `pattern`, where `*` is a wildcard.
 #[must_use]
 pub fn matches(pattern: &str, name: &str) -> bool {
-    // `n[10-12]` is a range of machines elsewhere. As a set of characters it would match other names.
+    // Elsewhere `n[10-12]` means n10 to n12. A wildcard would read it as a set of characters and match `n1`,
+    // so such a pattern matches nothing.
     !pattern.contains(['?', '[']) && linux::wildcard::matches(pattern, name)
 }
 

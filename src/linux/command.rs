@@ -35,7 +35,7 @@ const SYSTEMD_TIMEOUT: Duration = Duration::from_secs(120);
 const LAST_OUTPUT: Duration = Duration::from_millis(200);
 /// How much of the end of a command's output is kept, in bytes.
 const KEPT_OUTPUT: usize = 1024;
-/// How many characters of that explain the failure of a program of the system.
+/// The longest reason for the failure of one of the system's own programs, in characters.
 const MAX_MESSAGE: usize = 200;
 
 /// A command to run as root.
@@ -268,7 +268,7 @@ async fn run_in_unit(job: &Job, directory: &Path, limit: impl Future<Output = St
         "--quiet",
         "--collect",
         &format!("--unit={}.service", job.unit),
-        // In case the node dies.
+        // systemd enforces the timeout too, in case the node dies.
         &format!("--property=RuntimeMaxSec={}", (job.timeout + GRACE).as_secs()),
         &format!("--property=TimeoutStopSec={}", GRACE.as_secs()),
         "/bin/sh",

@@ -89,7 +89,8 @@ impl RootDir {
         (error.kind() == ErrorKind::PermissionDenied && error.raw_os_error().is_none()).then_some(error)
     }
 
-    /// Whether a user may have put the file `path` of this `owner`, or a directory above it, among the files of others.
+    /// Whether a user may have created the file `path`, whose owner is `owner`, or a directory above it, in a directory that
+    /// belongs to somebody else and that others can write to, such as `/tmp`. Always false for a file of root.
     pub fn is_planted(&self, path: impl AsRef<Path>, owner: Owner) -> bool {
         let is_planted = || {
             let mut uid = owner.uid;
@@ -304,6 +305,7 @@ impl RootDir {
         match openat2(&self.directory, path, how) {
             // Linux has the call since 5.6. `EAGAIN` means that a rename or mount anywhere has disturbed a `..`.
             Err(Errno::ENOSYS | Errno::EAGAIN) => walk::open(&self.directory, path, flags, mode, links),
+            // The path has a link, and `openat2` cannot tell whether a user may have made it.
             Err(Errno::ELOOP) if links == Links::OfRoot => {
                 walk::open(&self.directory, path, flags, mode, links)
             }

@@ -68,7 +68,7 @@ const USERS_TIMEOUT: Duration = Duration::from_secs(2);
 const POLL: Duration = Duration::from_millis(100);
 /// Originals of up to this size are always saved (bytes). A user can put a file of any size at some configured paths.
 const SMALL_ORIGINAL: usize = 64 << 10;
-/// Larger ones are saved while all together stay below this, so that the backup can still be read.
+/// The total size of originals above which no larger one is saved, so that the backup can still be read (bytes).
 const MAX_ORIGINALS: usize = 48 << 20;
 /// Name of the backup in errors.
 const WHAT: &str = "record of configured files";
@@ -127,7 +127,7 @@ pub struct Applied {
     pub failed: BTreeSet<String>,
     /// What the running system must confirm.
     pub questions: Questions,
-    /// What the paths must go on having.
+    /// The state that each configured path must keep. A later difference from it is drift.
     pub expected: Expected,
 }
 
@@ -247,7 +247,8 @@ pub fn apply_with(system: &System, root: &Root, options: &Options) -> io::Result
     let mut backup = root.backup()?;
     let Plan { texts, hosts, nodes, mut problems, lacks_users, questions, .. } =
         plan::plan_after(options.written.hosts, system, root, &backup);
-    // The lines of an `/etc/hosts` that needs no change are copied only if something else has to be saved.
+    // The record of `/etc/hosts` can have thousands of lines. If the file needs no change, the record stays out of the copies
+    // and comparisons below, and `save` puts it back.
     let is_settled = hosts.is_some() && texts.iter().all(|text| text.path != HOSTS);
     let of_hosts = if is_settled { backup.lines.remove_entry(HOSTS) } else { None };
     let save = |mut backup: Backup| {
@@ -288,7 +289,7 @@ pub fn apply_with(system: &System, root: &Root, options: &Options) -> io::Result
         next.nodes.insert(path.clone(), before);
         next.directories.extend(missing_above(root, path, wanted, &backup));
     }
-    // Accessing a mount can block if its server is offline.
+    // A path with a mount on it is not restored, and keeps its original: accessing it can block if the server is offline.
     let mounted = backup.nodes.iter().filter(|(path, _)| root.mounted.contains(*path));
     let mounted = mounted.map(|(path, before)| (path.clone(), before.clone())).collect::<Vec<_>>();
     for (path, before) in mounted {
@@ -352,7 +353,7 @@ pub fn apply_with(system: &System, root: &Root, options: &Options) -> io::Result
         }
     }
     for path in backup.directories.iter().rev().filter(|path| !next.directories.contains(*path)) {
-        // Somebody else may use it by now.
+        // Removing fails if somebody has put files into the directory, which then stays.
         let _ = root.set(path, &Node::Nothing);
     }
     for path in &next.directories {
@@ -424,7 +425,7 @@ impl Applied {
 struct Writer {
     applied: Applied,
     notes: Option<Notes>,
-    /// The paths that keep what somebody has made of them.
+    /// The paths that are not written, because their plan is unchanged. Edits by others stay in them.
     untouched: BTreeSet<String>,
 }
 

@@ -43,7 +43,7 @@ pub const ALWAYS: &str = "panic=30 rootfstype=ramfs";
 /// Most peers that are read: the first ones only serve to find the others.
 const MAX_PEERS: usize = 16;
 
-/// Most break points that are read: there are fewer phases.
+/// Most phases that are read from `bootfabric.break`. The first stage has fewer.
 const MAX_BREAKS: usize = 32;
 
 /// Default port of the HTTP service of all nodes.
@@ -97,7 +97,7 @@ pub struct KernelCmdline {
     pub events: Option<PathBuf>,
     /// `bootfabric.shell`: whether a failure opens a shell.
     pub shell: bool,
-    /// `bootfabric.hash`: whether the whole root is hashed before the hand-over; `None` leaves it to the phase.
+    /// `bootfabric.hash`: whether the whole root is hashed before init starts; `None` if only a reused disk store needs it.
     pub hash: Option<bool>,
     /// `bootfabric.lazy`: whether init starts before the root is complete; `None` if that saves time.
     pub lazy: Option<bool>,

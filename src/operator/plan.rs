@@ -293,7 +293,7 @@ impl Plan {
         &self.epilogue
     }
 
-    /// Returns what only some firmware would refuse after it.
+    /// Returns what only some firmware would refuse once the plan is published.
     #[must_use]
     pub fn cautions(&self) -> &[Caution] {
         &self.cautions
@@ -332,7 +332,7 @@ impl Plan {
         Self::with(view, signer, None, allowed)
     }
 
-    /// Returns the plan for a `publication` of a command whose name says what it does. No effect refuses it.
+    /// Returns the plan for a command whose effects are its purpose, so that no harm refuses its `publication`.
     fn on_purpose(view: &View<'_>, publication: Publication) -> Self {
         let mut after = None;
         if concerns_booting(&publication) {
@@ -351,7 +351,7 @@ impl Plan {
         Self { commit_action, ..self }
     }
 
-    /// Makes it the plan that signs nothing, if it has no heads.
+    /// Returns this plan, with nothing to commit if it has no heads.
     fn unless_empty(self) -> Self {
         if self.publication.heads.is_empty() { self.with_commit_action(CommitAction::Nothing) } else { self }
     }

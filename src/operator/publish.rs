@@ -99,7 +99,7 @@ impl Fabric {
     pub fn settings_at(&self, id: ObjectId) -> anyhow::Result<Settings> {
         let signed = self.store.object(&id).context(settings::LOST)?;
         let mut settings = SignedSettings::decode(&signed)?.verify(&self.trust_root)?;
-        // They may be older than the head that has closed the fabric.
+        // The settings may be older than the head that has closed the fabric.
         settings.private |= model::identity::policy::is_closed(&self.heads);
         Ok(settings)
     }
@@ -211,7 +211,8 @@ impl Publication {
         self.heads.iter().filter_map(|signed| DatedHead::read(signed).ok())
     }
 
-    /// Returns the id that its decisions have; `None` if it has none, or only copies of those in `heads`.
+    /// Returns the change id of the heads that an operator has decided, as opposed to those signed as a side effect.
+    /// Returns `None` if there are none, or if `heads` have that change already.
     #[must_use]
     pub fn change(&self, heads: &Heads) -> Option<ChangeId> {
         self.read().find_map(|DatedHead { head, basis, .. }| {
@@ -341,7 +342,7 @@ pub fn add_content(
     if let Some(path) = &publication.blobs {
         let built = Store::open_reader(path, StoreOptions::default())?;
         for info in built.blobs().into_iter().filter(|info| info.complete) {
-            // The new file replaces the damaged chunks of an equal blob.
+            // Verifying makes a damaged copy in the store incomplete, so that the new file replaces it.
             if let Some(known) = store.blob(&info.reference.blob) {
                 known.verify()?;
             }

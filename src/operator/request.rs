@@ -128,7 +128,7 @@ pub enum Request {
 /// How much a request depends on the node on this computer.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum NodeRequirement {
-    /// Machines take turns, so one that has just connected gets time to say what it runs.
+    /// The request needs the node's list of machines for their turns. One that has just connected gets time to say what it runs.
     Turns,
     /// If a node runs, its answers decide.
     Answers,
@@ -211,7 +211,7 @@ pub enum Source {
         path: PathBuf,
         /// The files, with their secrets.
         folder: Folder,
-        /// The settings whose configuration these files were last.
+        /// The id of the settings that these files were last exported from or signed as.
         copied: Option<ObjectId>,
     },
     /// The files of a proposal, without their secrets.

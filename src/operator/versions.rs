@@ -100,6 +100,7 @@ pub(crate) fn list_with(fabric: &Fabric, choices: Option<&Choices<'_>>) -> anyho
     let mut booted = choices.map_or_default(booted);
     let mut versions = Vec::new();
     for (known, id, version) in builds::with_prefix(&fabric.heads, "version/") {
+        // A twin is the second build of a version that `bootfabric upgrade` makes. It is no version of its own.
         if Twin::of(known).is_some() {
             continue;
         }
@@ -123,9 +124,10 @@ pub(crate) fn list_with(fabric: &Fabric, choices: Option<&Choices<'_>>) -> anyho
     Ok(versions)
 }
 
-/// Returns the generations of the `versions`. A node fetches only the releases that are in use, so heads have them too.
+/// Returns the generations of the `versions`. A node fetches only the releases that are in use, so a version's head
+/// repeats the generation of its release.
 ///
-/// If the head of a missing release lacks it, the version follows those of its image that were signed before it.
+/// If the release is missing and its head has no generation, the version follows those of its image that were signed earlier.
 fn generations(fabric: &Fabric, versions: &[Version]) -> BTreeMap<ObjectId, u64> {
     let mut generations: BTreeMap<ObjectId, u64> = versions
         .iter()
@@ -415,7 +417,7 @@ pub(crate) fn remove_with(
     Ok(gone)
 }
 
-/// Withdraws the heads of `versions`. A released version that a rollout has replaced passes its role to that rollout's.
+/// Withdraws the heads of `versions`. If a rollout of all machines has replaced a released one, releases its successor.
 pub(crate) fn sign_removal(
     signer: &mut Signer<'_>,
     choices: Option<&Choices<'_>>,

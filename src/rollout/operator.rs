@@ -103,7 +103,7 @@ impl FromStr for Amount {
 }
 
 impl Amount {
-    /// Returns this amount of `all` machines, at least 1. `round` is added before the division by 100.
+    /// Returns this amount of `all` machines, at least 1. A `round` of 99 rounds a percentage up, and 0 rounds it down.
     #[must_use]
     pub fn of(self, all: usize, round: u64) -> u32 {
         match self {
@@ -117,7 +117,7 @@ impl Amount {
 
 impl Situation<'_> {
     /// Returns a new rollout. `requested` has the image, the target, the canaries, the times and the commands.
-    /// Its id stands for the build of the target, because two builds may have one name.
+    /// The id of `requested` identifies the build of the target, because two builds may have one name.
     ///
     /// Machines that are off get no turn, so they are no canaries and do not count as down. If all are off, none can try
     /// the version first, and the old one may be what keeps them from booting. The rollout is then finished at once.
@@ -356,7 +356,7 @@ impl Situation<'_> {
         let resumes = old.into_iter().flat_map(|old| old.own_resumes().chain(old.replaced_resumes.clone()));
         let Rollout { id, number, from, to, .. } = &rollout;
         let image = rollout.signed_image();
-        // Two operators may sign one with the same number.
+        // The id hashes more than the number, because two operators may sign different rollouts with the same number.
         let name =
             format!("{} {id} {number} {image} {from} {to} {}", self.scope, old.map_or(0, |old| old.id));
         let [a, b, c, d, ..] = *blake3::hash(name.as_bytes()).as_bytes();

@@ -30,7 +30,7 @@ use crate::zram_device::Zram;
 /// The result of phases that have nothing to do because the root is on a disk.
 pub(crate) const FROM_DISK: &str = "nothing to do: the root is on a disk";
 
-/// Longest wait in a turn. The end of a child other than the agent does not interrupt it.
+/// Longest wait in one call of `Boot::turn`. The exit of a child other than the agent does not interrupt the wait.
 const TURN: Duration = Duration::from_millis(200);
 
 /// Shorter waits are not shown on the console.
@@ -263,7 +263,7 @@ impl Boot {
         self.line.first_peers().first().map(|node| SocketAddr::new(*node, self.line.http_port))
     }
 
-    /// Reports why this machine waits to be admitted to the node that served the boot script. An empty text ends that.
+    /// Tells the node that served the boot script why this machine waits to be admitted. An empty `text` clears that report.
     pub(crate) fn report_waiting(&mut self, text: &str) {
         if let Some(node) = self.first_peer() {
             let phase = if text.is_empty() { self.phase } else { WAITING };
@@ -272,6 +272,7 @@ impl Boot {
     }
 
     /// Reports failures, recoveries and the start of the root's init to the node that served the boot script.
+    /// An empty text means that the phase has no failure.
     fn report_to_node(&mut self, phase: &'static str, report: &Report<'_>) {
         // Without a name there is no address yet.
         let Some(node) = self.first_peer().filter(|_| !self.name.is_empty()) else { return };

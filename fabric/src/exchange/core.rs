@@ -150,6 +150,7 @@ pub struct Core {
     flights: BTreeMap<RequestId, InFlightRequest>,
     /// When each request under way expires, in order: the next deadline is needed after every input.
     expiries: BTreeSet<(Time, RequestId)>,
+    /// A counter that numbers both requests and fetches, in the order of their start.
     next_id: u64,
     /// Bytes under way, over all peers, and how fast they come.
     in_flight: u64,

@@ -40,7 +40,7 @@ pub(super) struct Dir {
     /// Whether a blob that does not fit as a whole is refused before any of it is written.
     whole: bool,
     reader: bool,
-    /// Whether the journals are right: see [`StoreOptions::durable`].
+    /// Whether the chunks that a partial blob's journal lists need no new hashing: see [`StoreOptions::durable`].
     pub(super) trusts_journals: bool,
     /// The user and the group of the directory, if root writes to the store of another user.
     other_owner: Option<(u32, u32)>,
@@ -71,7 +71,7 @@ impl Dir {
             damage: watch::Sender::new(()),
         };
         let is_new = !dir.check_format()?;
-        // On a full disk, the directory could not be created again.
+        // An empty `tmp` stays, because on a full disk it could not be created again.
         if !is_empty_directory(&dir.tmp()) {
             dir.if_exists("empty", &dir.tmp(), fs::remove_dir_all(dir.tmp()))?;
         }
@@ -291,7 +291,7 @@ impl Dir {
         self.if_exists("remove", path, fs::remove_file(path)).map(drop)
     }
 
-    /// Removes a blob's files, the data first: a crash in between leaves no blob that lacks its data.
+    /// Removes a blob's files, the data first: after a crash in between, the next start removes what is left.
     pub(super) fn remove_blob(&self, id: &BlobId) -> Result<(), StoreError> {
         let files = [self.blob(id), self.partial(id), self.journal(id), self.index(id)];
         files.iter().try_for_each(|path| self.remove(path))

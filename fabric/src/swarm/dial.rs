@@ -86,8 +86,8 @@ pub(crate) enum Source {
     Listed(NodeId),
     /// News of a member, or the member list of a peer that dialled this node: the member may be newer than this node.
     News(NodeId),
-    /// mDNS, and the node is not a known member: it may belong to the other half of a split fabric, so it is dialled
-    /// however many peers there are, or to another fabric.
+    /// mDNS, and the node is not a known member: it may belong to another fabric, or to the other half of a split
+    /// one. To find that half, this node dials it however many peers there are.
     Unknown(NodeId),
 }
 
@@ -183,6 +183,7 @@ impl DialPolicy {
         next.and_then(|at| self.addresses.get_mut(&at)).map(|address| address.urgent = true).is_some()
     }
 
+    /// Adds or updates an address. A new one that `is_needed` displaces another from a full table whatever its `order`.
     fn add(&mut self, at: SocketAddr, source: Source, is_needed: bool, now: Instant) {
         let node = match source {
             Source::Listed(node) | Source::News(node) | Source::Unknown(node) if node == self.me => return,

@@ -62,7 +62,7 @@ pub(super) enum StreamPurpose {
     Bulk,
 }
 
-/// Compares what a member says about itself with the signed heads. Returns a description in its place if it is false.
+/// Compares what a member says about itself with the signed heads. Returns a corrected description if the member's is wrong.
 pub type MemberCheck = Box<dyn Fn(&MemberInfo, &Heads) -> Option<MemberInfo> + Send + Sync>;
 
 /// A command to the driver.
@@ -141,7 +141,7 @@ pub(super) struct SwarmState {
     pub(super) objects: Arc<dyn ObjectSource>,
     pub(super) bulk: OnceLock<Arc<dyn BulkReader>>,
     pub(super) heads: SharedHeads,
-    /// `None` in an open fabric.
+    /// `None` in an *open* fabric: one that lets any node connect, member or not.
     pub(super) admission: Option<Arc<AdmissionControl>>,
     pub(super) fetching: Semaphore,
     pub(super) tasks: TaskTracker,
@@ -364,6 +364,7 @@ impl SwarmHandle {
         const ROUNDS: u32 = 8;
         let mut answers = FuturesUnordered::new();
         for _ in 0..ROUNDS {
+            // Without heads, this command only pings all peers.
             let pings = self.ask(|reply| Command::ConfirmHeads { signed: Vec::new(), reply }).await;
             for (link, ping) in pings.into_iter().flatten() {
                 answers.push(async move { link.answered(ping).await });
@@ -471,6 +472,7 @@ impl SwarmHandle {
         answer.await.ok()
     }
 
+    /// Asks one peer for an object. The inner error is that peer's failure; the outer one means that the swarm has shut down.
     async fn object_from(
         &self,
         to: NodeId,

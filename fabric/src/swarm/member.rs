@@ -83,7 +83,7 @@ pub struct RetentionInfo {
     pub own_root: OwnRoot,
     /// Whether the node is an operator's computer, which may leave at any moment.
     pub is_operator: bool,
-    /// Whether the node has added its address to that computer, which then needs no DHCP lease.
+    /// Whether the node itself has added its main address to its computer, which then needs no DHCP lease.
     pub has_added_address: bool,
 }
 
@@ -256,7 +256,7 @@ pub(crate) enum Presence {
     Left = 2,
 }
 
-/// The byte after the [`Presence`]. Beside a member without it, nodes of 0.6.0 shrink their tables of records.
+/// The byte after the [`Presence`]. Only nodes of 0.6.0 use it: they shrink their tables of records if a member lacks it.
 const TABLE_RULES: u8 = 1;
 
 /// A verified description.
@@ -299,7 +299,7 @@ impl Description {
         Arc::new(Self { info, revision, presence, signed, digest })
     }
 
-    /// Whether the node's predecessor in the ring of ids answers for the node. That takes an address to dial.
+    /// Whether the node's predecessor in the ring of ids checks that the node lives. It needs an address to dial.
     pub(crate) fn is_watched(&self) -> bool {
         self.info.swarm_address().is_some()
     }
@@ -360,7 +360,7 @@ impl SignedMember {
             return Err(MemberError::TooLong { what: "description", max: MAX_BODY });
         }
         type Body = (Revision, MemberInfo, u8, u8, u8, Option<MemberIpv6>, Option<Voucher>);
-        // Releases append values to the body. A missing one reads as zero.
+        // An older program ends the body before some of the last five values. With this padding they read as 0 or `None`.
         let padded = [&self.body[..], &[0; 5]].concat();
         let (revision, mut info, presence, _table_rules, keeping, ipv6, voucher): Body =
             codec::decode_prefix("member", &padded)?;

@@ -92,6 +92,7 @@ impl Default for SuccessorSearch {
 }
 
 impl SuccessorSearch {
+    /// Pauses the search while `successor`, which lives but cannot be a peer, stays the successor. Doubles the next pause.
     fn rest(&mut self, successor: NodeId, now: Instant) {
         *self = Self {
             pause: (self.pause * 2).min(LONGEST_PAUSE),
@@ -175,7 +176,8 @@ impl Membership {
         self.table().to_exceed().unwrap_or(self.own().revision).next()
     }
 
-    /// Returns the list of members for a node that has greeted this one, and will not pull the table if this one `is_full`.
+    /// Returns the descriptions to send to a node that has greeted this one. If this node `is_full`, it turns the other
+    /// away before that can pull the table, so the list has a sample of the live members.
     /// `greeted` is the revision in this node's greeting.
     pub(crate) fn introductions(
         &self,
@@ -324,7 +326,7 @@ impl Membership {
         }
         let table = &self.replica.table;
         if has_died {
-            // A peer that had just sent something when it was suspected has not been pinged.
+            // Pings the peers that the table declares dead: one that had just sent something got no ping when it was suspected.
             let dead =
                 self.peers.keys().filter(|node| table.get(**node).is_some_and(|entry| !entry.is_live()));
             actions.extend(dead.filter(|node| self.watch.suspect(**node, now)).copied().map(Action::Ping));
@@ -384,6 +386,7 @@ impl Membership {
     pub(crate) fn is_predecessor(&self, member: &Description) -> bool {
         let me = self.own().info.node;
         let node = member.info.node;
+        // The order of the ring, beginning after this node: the predecessor comes last.
         let place = |other: NodeId| (other < me, other);
         let mut watchers = self.peers.values().filter(|peer| peer.is_watched());
         member.is_watched() && watchers.all(|peer| place(peer.info.node) < place(node))
@@ -418,7 +421,7 @@ impl Membership {
                 replicate::Action::NewItems(all) => {
                     for news in all {
                         self.note(&news, is_older, now);
-                        // A peer is listed for as long as its connection lasts.
+                        // A peer counts as live for as long as its connection lasts, so a suspicion calls for a ping.
                         let node = news.member.info.node;
                         if news.state != State::Alive && self.watch.suspect(node, now) {
                             sends.push(Action::Ping(node));

@@ -3,8 +3,9 @@
 //! There are three such [tables](Replicated): signed heads, members, and the records of machines. A node sends a new item
 //! to all its neighbours within [`BATCH`]. They pass it on to those of their neighbours that
 //! are not neighbours of the sender, since each node knows the neighbours of its neighbours. So in a full mesh nothing
-//! is sent twice, and in a sparse one everything floods. A [sparse](Replica::sparse) replica passes an item on to a few of
-//! them, and to its successor in the ring of ids. When its table has [settled](SETTLE), it sends its digest to a few more.
+//! is sent twice, and in a thin mesh everything floods. A [sparse](Replica::sparse) replica sends fewer copies: of its
+//! well connected neighbours, it passes an item on only to a few, and to its *successor*, the one with the next id in the
+//! ring of ids. When its table has [settled](SETTLE), it sends its digest to a few more.
 //!
 //! Lost items are found by digests, which every greeting and every ping carries: a node whose digest differs *pulls* the
 //! differing buckets, from one neighbour at a time, and from each at most once per [`PULL_AGAIN`]. Pulled items are not
@@ -49,7 +50,7 @@ const PULL_ANYWAY: Duration = Duration::from_secs(60);
 const FANOUT: usize = 3;
 /// Time without new items after which all nodes have them, unless a dead neighbour has swallowed one.
 const SETTLE: Duration = Duration::from_millis(500);
-/// Neighbours that make a node well connected: it gets each item from somebody, even if most leave it out.
+/// Number of neighbours that makes a node well connected: one of them sends it each item, even if most skip it.
 pub(crate) const WELL_CONNECTED: usize = 16;
 /// How often old items are removed.
 const EXPIRE_EVERY: Duration = Duration::from_secs(60);
@@ -131,8 +132,8 @@ struct Neighbour {
     neighbours: Arc<BTreeSet<NodeId>>,
     is_well_connected: bool,
     digest: u64,
-    /// Whether the neighbour's digest was equal to ours when that digest arrived.
-    /// The neighbour sends what it has got since, or a new digest.
+    /// Whether the neighbour's digest was equal to ours when that digest arrived. No pull is needed then, even if ours
+    /// changes: the neighbour sends its later items, or a new digest.
     agreed: bool,
     /// The neighbour's digest at the last pull from it.
     pulled: Option<u64>,
@@ -141,6 +142,7 @@ struct Neighbour {
     partial: bool,
     /// The neighbour's position in the queue for pulls. It goes to the end when it connects, and after each pull.
     ticket: u64,
+    /// The time until which this node ignores the neighbour's pulls.
     answer_after: Option<Instant>,
 }
 
@@ -150,7 +152,7 @@ pub(crate) struct Replica<T: Replicated> {
     pub(crate) table: T,
     /// This node's id, if the replica is sparse.
     ring: Option<NodeId>,
-    /// Counts the choices of neighbours, so that each differs.
+    /// The number of calls of `thin_out`, which seeds its pseudo-random choice.
     choices: u64,
     neighbours: BTreeMap<NodeId, Neighbour>,
     /// Items to send, by the neighbour that they came from.
@@ -163,6 +165,7 @@ pub(crate) struct Replica<T: Replicated> {
     /// When a pull was last slow.
     slow_at: Option<Instant>,
     large_answer_at: Option<Instant>,
+    /// Whether the current pull has brought a new item.
     pulled_news: bool,
     /// Whether the table has refused an item of the current pull.
     pulled_refused: bool,
@@ -233,7 +236,7 @@ impl<T: Replicated> Replica<T> {
         }
     }
 
-    /// Sets whether a neighbour has [many](WELL_CONNECTED) neighbours, and is in the ring.
+    /// Sets whether a neighbour has [many](WELL_CONNECTED) neighbours. Only such a neighbour can be the successor.
     pub(crate) fn set_well_connected(&mut self, node: NodeId, is_well_connected: bool) {
         if let Some(neighbour) = self.neighbours.get_mut(&node) {
             neighbour.is_well_connected = is_well_connected;
@@ -394,7 +397,7 @@ impl<T: Replicated> Replica<T> {
         }
     }
 
-    /// Keeps [`FANOUT`] of the well connected nodes among `all`, and adds the successor of `me`.
+    /// Returns the nodes of `all` that are not well connected, up to [`FANOUT`] of the others, and the successor of `me`.
     fn thin_out(&mut self, all: Vec<NodeId>, me: NodeId) -> Vec<NodeId> {
         let is_well_connected =
             |node: &NodeId| self.neighbours.get(node).is_some_and(|neighbour| neighbour.is_well_connected);
@@ -460,7 +463,8 @@ impl<T: Replicated> Replica<T> {
         }
         self.pulling = None;
         let news = std::mem::take(&mut self.pulled_news);
-        // A peer may keep the heads that are archived here, and would send the same part for ever.
+        // A pull that brought only refused items counts as complete, or the peer would send the same part again and again.
+        // For example, the peer may still have heads that this node has archived.
         let is_futile = std::mem::take(&mut self.pulled_refused) && !news;
         self.set_digest(from, digest);
         if let Some(neighbour) = self.neighbours.get_mut(&from) {

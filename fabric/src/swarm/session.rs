@@ -41,9 +41,9 @@ const LINGER: Duration = GREETING;
 const WRITE_STALL: Duration = Duration::from_secs(20);
 /// Bytes of frames joined into one write: a few Noise messages.
 const COALESCE: usize = 64 * 1024;
-/// Frames that a peer may send in the long run: updates about thirty blobs at 20 Hz are 600.
+/// Frames per second that a peer may send in the long run. Updates on thirty blobs, 20 times a second, take 600.
 const FRAMES_PER_SECOND: u32 = 2000;
-/// Frames that it may send at once: the answer to a pull and the state of many blobs.
+/// Frames that a peer may send at once: the answer to a pull and the state of many blobs.
 const FRAME_BURST: u32 = 4000;
 /// Size of the read buffer (bytes).
 const READ_BUFFER: usize = 8 * 1024;
@@ -79,7 +79,7 @@ pub(crate) struct Link {
     wake: Notify,
     finishing: AtomicBool,
     started: Instant,
-    /// When the peer last sent something, since `started`.
+    /// The time from `started` to the peer's last frame.
     /// Precise enough that an answer never seems older than its ping.
     received_nanos: AtomicU64,
     /// Whether the reader waits for this node, not for the peer.

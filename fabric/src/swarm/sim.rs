@@ -31,7 +31,7 @@ use wires::{Event, Wires};
 /// The address of machine 0.
 const FIRST_ADDRESS: u32 = Ipv4Addr::new(10, 0, 0, 1).to_bits();
 const PORT: u16 = 7744;
-/// How long after an input a node does what is due. A real one does it at once, which would take most of the time here.
+/// Delay from an input until a node polls its cores. A real node polls at once, which would make the simulation slow.
 const ACT_AFTER: Duration = Duration::from_millis(5);
 
 /// Two machines have become peers, or have parted.
@@ -52,12 +52,13 @@ struct Machine {
     boot: u32,
     /// When it next wakes by itself (microseconds).
     wake_at: Option<u64>,
-    /// The last such time, which a pause can make it miss.
+    /// The latest value of `wake_at`, kept after the wake. The node learns from it how late a pause has made it.
     due: u64,
     /// Until when its node does not run (microseconds).
     paused_until: u64,
     /// The part of a split network that it is in.
     part: u8,
+    /// Bytes sent, with headers and acknowledgements.
     sent: u64,
 }
 
@@ -169,7 +170,7 @@ impl Network {
         state.paused_until = 0;
     }
 
-    /// Shuts a machine down in order.
+    /// Shuts a machine down cleanly: its node first tells its peers that it leaves.
     pub fn shut_down(&mut self, machine: usize) {
         self.give(machine, Input::Shutdown);
         self.power_off(machine);

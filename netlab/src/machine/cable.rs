@@ -39,7 +39,7 @@ const TUN: &str = "/dev/net/tun";
 /// Index of the machine's receive queue; the other one is its transmit queue.
 const TO_MACHINE: usize = 0;
 const QUEUES: usize = 2;
-/// Maximum size of a queue (virtio 1.2, section 2.7).
+/// Largest queue that QEMU may set up, in descriptors (virtio 1.2, section 2.7).
 const QUEUE_SIZE: u16 = 1024;
 /// Maximum number of frames that a thread moves before it checks whether it should stop.
 const BURST: usize = 256;
@@ -67,7 +67,7 @@ const FEATURES: u64 = RX_OFFLOADS
     | MODERN
     | PROTOCOL;
 
-/// Whether machines need such NICs here.
+/// Whether machines need cables in place of taps, because this process cannot open the tun device.
 pub(super) fn is_needed() -> bool {
     File::options().read(true).write(true).open(TUN).is_err()
 }
@@ -167,6 +167,7 @@ impl Ring {
 
 /// A thread that moves the frames of a queue. Dropping this ends it.
 struct Worker {
+    /// The eventfd by which the machine announces new buffers in the queue.
     kick: File,
     stop: Arc<AtomicBool>,
     thread: Option<JoinHandle<()>>,
@@ -209,6 +210,7 @@ impl Nic {
 
     fn handle(&mut self, kind: Kind, request: &Request) -> io::Result<Option<u64>> {
         let first = request.word(0);
+        // In a request about a queue, the low half has the index of the queue, and the high half a value.
         let low = first & u64::from(u32::MAX);
         let high = first >> 32;
         match kind {
@@ -251,7 +253,7 @@ impl Nic {
                 let memory = self.shared.memory();
                 let mut ring = self.ring(low & 0xff)?;
                 ring.call = request.files.first().map(File::try_clone).transpose()?;
-                // The queue may have worked before QEMU passed this eventfd.
+                // The worker may have used buffers before QEMU passed this eventfd. Check the whole ring for a missed interrupt.
                 let before = ring.queue.next_used().wrapping_sub(ring.queue.size());
                 if ring.queue.ready() && wants_interrupt(&ring.queue, &memory, before).unwrap_or(false) {
                     ring.interrupt()?;
@@ -432,7 +434,7 @@ impl Shared {
         Ok(Outcome::Pause)
     }
 
-    /// Puts a frame into buffers of the machine. Returns whether there were enough.
+    /// Puts a frame into buffers of the machine, or drops it. Returns false if the frame must wait for more buffers.
     fn put(
         &self,
         queue: &mut Queue,
@@ -533,6 +535,7 @@ fn add_used_all(queue: &mut Queue, memory: &GuestMemoryMmap, used: &[(u16, u32)]
     let mut place = queue.next_used();
     for (head, length) in others {
         let entry = u64::from(*head) | u64::from(*length) << 32;
+        // Flags and index take 4 bytes, and each entry 8. Only `add_used` below publishes the new index.
         let at = queue.used_ring() + 4 + 8 * u64::from(place % queue.size());
         memory.write_obj(entry.to_le(), GuestAddress(at)).map_err(io::Error::other)?;
         place = place.wrapping_add(1);
@@ -553,6 +556,7 @@ fn wants_interrupt(queue: &Queue, memory: &GuestMemoryMmap, before: u16) -> Resu
         return Ok(read(0)? & 1 == 0);
     }
     let now = queue.next_used();
+    // The field `used_event` follows the flags, the index and the entries of the available ring.
     let event = read(4 + 2 * u64::from(queue.size()))?;
     Ok(now.wrapping_sub(event).wrapping_sub(1) < now.wrapping_sub(before))
 }

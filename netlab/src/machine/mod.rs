@@ -43,7 +43,7 @@ use crate::{Console, Error, Mac, Port, Process, Result, Switch, wait_until};
 
 /// Connects tap and cable inside the machine's namespace.
 const BRIDGE: &str = "br0";
-/// The far end of the cable.
+/// The machine's end of the link to the switch.
 const UPLINK: &str = "uplink";
 /// How long QEMU may take to open its monitor.
 const MONITOR_WAIT: Duration = Duration::from_secs(30);
@@ -211,7 +211,7 @@ impl Machine {
         &self.0.console
     }
 
-    /// Checks whether it has that port. If not, its console stays empty.
+    /// Checks whether it has a first serial port. If not, its console stays empty.
     #[must_use]
     pub fn has_serial_console(&self) -> bool {
         self.0.has_serial_console
@@ -328,7 +328,7 @@ impl Machine {
         })
     }
 
-    /// Sets the link state of the guest's NIC. The guest does not notice when its port is down.
+    /// Sets the link state of the guest's first NIC. Taking the switch port down does not change that state.
     ///
     /// # Errors
     /// When the monitor does not answer.

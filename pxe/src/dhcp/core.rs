@@ -4,7 +4,10 @@
 //! [`Core::handle_timeout`] at that time at the latest. No input makes it panic.
 //!
 //! Owns the leases, the requests that wait for their turn, and the logical counter. Reads no clock, opens no socket and
-//! draws no random numbers.
+//! draws no random numbers. The logical counter is a Lamport clock that orders the versions of a lease.
+//!
+//! All nodes of a link receive a client's broadcast, and each has a *rank* for that client. Rank 0 answers at once. The
+//! others are *standbys*: each waits one `step` per rank, and answers only if it has seen no reply by then.
 
 mod authority;
 mod bootp;
@@ -170,6 +173,7 @@ pub struct Core {
     routers: Routers,
     /// The nodes that have claimed an address for this node's MAC address, and how often.
     rivals: BTreeMap<MemberId, u32>,
+    /// The holders whose leases wait to be sent to the other nodes.
     changed: BTreeSet<Holder>,
     packets: VecDeque<Output>,
     events: VecDeque<BootEvent>,
@@ -190,7 +194,7 @@ struct Request {
     arrival: Arrival,
     /// Whether its client has missed an answer of a node. A switch with DHCP snooping may have dropped that answer.
     is_repeated: bool,
-    /// How often it has waited for the answer to an ARP probe of an earlier holder.
+    /// How often the request has waited while this node asked by ARP whether an earlier holder still uses an address.
     waits: u32,
     /// The DHCPv6 message that `packet` was translated from.
     ipv6: Option<Box<Exchange>>,
@@ -355,13 +359,14 @@ impl Core {
         }
     }
 
+    /// Whether the client has an open offer that is at least `MISSED_OFFER` old.
     fn has_missed_offer(&self, key: ClientKey) -> bool {
         let offer = self.table.get(&Holder::Client(key)).filter(|lease| lease.state == LeaseState::Offered);
         let latest = self.now + self.settings.config.times.offer.saturating_sub(MISSED_OFFER);
         offer.and_then(|offer| offer.expires).is_some_and(|end| self.now < end && end <= latest)
     }
 
-    /// Returns the free address that a client requests from another server, if a router is between this node and one of them.
+    /// Returns the free address that a client requests from another server, if that client or server is behind a router.
     ///
     /// Such servers see none of each other's replies, and a partition may keep their records apart. But they all get the
     /// REQUESTs, so the first REQUEST for an address decides.

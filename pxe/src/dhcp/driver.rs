@@ -267,7 +267,7 @@ impl DhcpHandle {
         self.ask(|core, now| core.site_state(now)).await
     }
 
-    /// Sets how often operators have asked the nodes to take over: see [`Core::set_takeovers`].
+    /// Sets how often operators have asked the nodes to take over from the site's server: see [`Core::set_takeovers`].
     ///
     /// # Errors
     /// [`Stopped`].
@@ -275,7 +275,7 @@ impl DhcpHandle {
         self.send(move |core, now| core.set_takeovers(now, takeovers)).await
     }
 
-    /// Ends the yielding if the site's server is gone: see [`Core::check_site_server`].
+    /// Makes this node give addresses again if the site's server is gone: see [`Core::check_site_server`].
     ///
     /// # Errors
     /// [`Stopped`].
@@ -381,7 +381,7 @@ impl DhcpHandle {
         self.ask(|core, now| core.ignored(now)).await
     }
 
-    /// Returns the names of those `clients` that are devices.
+    /// Returns the names of those `clients` that are devices: switches, PDUs and BMCs with a reservation.
     ///
     /// # Errors
     /// [`Stopped`].

@@ -6,14 +6,14 @@
 //! A change of the address breaks all connections of a machine, so the client departs from the RFC in two ways:
 //!
 //! - It keeps an address whose lease has ended, and continues to ask. An offline server gives it to nobody else.
-//! - It gives an address up only if that is the site's, and a site's server refuses it or offers another. So neither a
+//! - It gives up only an address of the site, when a site's server refuses that address or offers another. So neither a
 //!   router that somebody has plugged in, nor a change of the configuration, moves the machines of a fabric.
 //!
-//! Whose answers count depends on the [`Authority`] that the caller sets:
+//! A *site's server* is any DHCP server that is no node. Whose answers count depends on the [`Authority`] that the caller sets:
 //!
 //! | authority | leases come from | the address is the site's |
 //! |---|---|---|
-//! | auto | any server, but only nodes while a node's lease lasts | if such a server has leased it |
+//! | auto | any server, but only nodes while a node's lease lasts | if a site's server has leased it |
 //! | fabric | nodes | never |
 //! | site | any server except nodes | always |
 //!
@@ -47,7 +47,7 @@ const CONFIRMATIONS: usize = 8;
 const MAX_REQUESTS: u32 = 3;
 /// How long the client waits for an ACK after a NAK: a server refuses the addresses of another one on its link.
 const REFUSAL_WAIT: Duration = Duration::from_secs(1);
-/// How long the machine may take to remove a refused address. Until then it would answer a server's ping for it.
+/// Time for the machine to remove a refused address. Until then the address would answer a server's ping, and seem taken.
 const WITHDRAWAL_WAIT: Duration = Duration::from_secs(1);
 /// Pause between two requests for the present address from a server that offers another.
 const CLAIM_PAUSE: Duration = Duration::from_secs(3600);
@@ -120,7 +120,7 @@ struct Offer {
 struct Nak {
     server: Ipv4Addr,
     is_from_node: bool,
-    /// Whether the address is lost if that server has the authority.
+    /// Whether this NAK suffices to withdraw the address, provided that its server has the authority.
     is_final: bool,
 }
 
@@ -453,7 +453,8 @@ impl Client {
 
     /// Handles a NAK of the present address.
     fn on_nak(&mut self, now: Duration, nak: Nak) {
-        // A home router refuses all addresses of other networks. It counts only if the cable may lead to it now.
+        // A home router refuses all addresses of other networks. So while a site's lease lasts, another server's NAK counts
+        // only if the link has been down, and `CONFIRMATIONS` requests since then have brought no ACK.
         let is_other_server = self
             .client_lease
             .site_lease()
@@ -480,7 +481,7 @@ impl Client {
                 return;
             }
             if !self.client_lease.is_withdrawn && now >= self.claim_at {
-                // dnsmasq offers no address that answers its ping, even to the host that answers. It does grant it.
+                // dnsmasq offers no address that answers its ping, even to the host that answers. But it grants a REQUEST for it.
                 self.claim_at = now + CLAIM_PAUSE;
                 address = present;
             } else if !self.accepts_nak_from(offered.is_from_node) {
@@ -507,7 +508,7 @@ impl Client {
             ..ClientLease::default()
         };
         match of_fabric {
-            // A mistake in the configuration must not cut running machines off from its correction.
+            // Keep prefix and routes: wrong ones in a new configuration would cut the machine off from the corrected one.
             Some(earlier) if lease.terms.is_from_node => {
                 lease.terms.prefix = earlier.prefix;
                 lease.terms.routes = earlier.routes;

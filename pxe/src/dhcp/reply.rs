@@ -47,7 +47,8 @@ pub(super) enum Answer<'a> {
     Nak { why: &'a str },
     /// An OFFER, or on port 4011 an ACK, with a boot file and no address.
     Proxy { kind: MessageType },
-    /// An OFFER or ACK for iPXE with an address and nothing else. A netmask would end up on the kernel command line.
+    /// An OFFER or ACK with a dummy address, which ends iPXE's wait for DHCPv4 in a fabric without IPv4.
+    /// It has no netmask, because that would end up on the kernel command line.
     Placeholder { kind: MessageType, address: Ipv4Addr },
 }
 
@@ -145,7 +146,7 @@ fn header(
     let flags = packet.flags | if to_all { 0x8000 } else { 0 };
     // A Raspberry Pi needs a TFTP server and no file name.
     let raspberry_pi = client.class == ClientClass::RaspberryPi && !matches!(answer, Answer::Nak { .. });
-    // If the reply names the relay as its server, only this field leads to a node.
+    // If option 54 names the relay (RFC 5107), only `siaddr` tells the client the address of a node.
     let serves =
         boot_file.is_some() || raspberry_pi || server_id(settings, packet, answer) != settings.config.server;
     let (siaddr, sname) = if serves { next_server(settings, client) } else { (none, "".into()) };
@@ -160,6 +161,7 @@ fn header(
     }
     put_text::<16>(bytes, packet.chaddr());
     put_text::<{ 64 - NAME_END }>(bytes, sname.as_bytes());
+    // The last bytes of `sname` mark the reply as a node's, and name its fabric.
     bytes.extend_from_slice(&probe::mark(settings.config.fabric));
     let file = boot_file.filter(|file| file.len() <= MAX_FILE_FIELD).unwrap_or_default();
     put_text::<128>(bytes, file.as_bytes());
@@ -264,7 +266,8 @@ fn push_all(
     }
 }
 
-/// Returns the server that a reply names. Firmware asks a proxy's port 4011 there, which no relay forwards.
+/// Returns the server identifier (option 54): the relay's address if the relay asks for that (RFC 5107), else this node's.
+/// A proxy always names itself, because firmware then asks port 4011 of that address, which no relay forwards.
 fn server_id(settings: &Settings, packet: &Packet, answer: Answer<'_>) -> Ipv4Addr {
     match answer {
         Answer::Proxy { .. } => settings.config.server,

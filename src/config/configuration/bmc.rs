@@ -103,7 +103,7 @@ impl Shorthand for BmcLayer {
 /// The checked fields of a layer, or of all layers of a machine.
 #[derive(Debug, Clone, Default)]
 pub(super) struct Fields {
-    /// Whether lower layers do not count.
+    /// Whether the layer has `bmc = false`, which discards the fields of lower layers.
     replaces: bool,
     address: Option<Address>,
     mac: Option<WithField<ClientMatch>>,
@@ -278,7 +278,8 @@ type Systems = BTreeMap<Option<String>, String>;
 /// Gives machines their BMCs, and finds two that would share one.
 #[derive(Default)]
 pub(super) struct Bmcs {
-    /// The machines at each address and port, by their systems. The default ports of both protocols lead to one BMC.
+    /// The machines at each address and port. A protocol's default port is `None`, so that IPMI and Redfish at one address
+    /// count as one BMC.
     owners: HashMap<(String, Option<u16>), Systems>,
     /// The BMCs that have a `mac`.
     pub(super) devices: Vec<Device>,
@@ -336,6 +337,7 @@ impl Bmcs {
         let system = bmc.system.clone().filter(|_| protocol == Protocol::Redfish);
         let port = Some(port).filter(|port| *port != protocol.port());
         let systems = self.owners.entry((bmc.address.clone(), port)).or_default();
+        // A machine without a Redfish system claims the whole BMC, so it collides with every other machine there.
         let other = match &system {
             Some(_) => systems.get(&system).or(systems.get(&None)).cloned(),
             None => systems.values().next().cloned(),
@@ -352,7 +354,7 @@ impl Bmcs {
     }
 }
 
-/// Replaces the numbers of BMCs by their IPv6 addresses, if the `configuration` has no IPv4.
+/// Replaces the IPv4 address of each BMC by the IPv6 address that is derived from it, if the `configuration` has no IPv4.
 pub(super) fn use_main_addresses(configuration: &mut Configuration) {
     let mut machines = std::mem::take(&mut configuration.list_mut().machines);
     for bmc in machines.values_mut().filter_map(|machine| machine.bmc.as_deref_mut()) {

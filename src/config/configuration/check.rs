@@ -76,12 +76,13 @@ impl Layer {
         self.kernel_args.extend_from_slice(&above.kernel_args);
     }
 
-    /// Returns the arguments for the kernel command line, including `bootfabric.rack`, without those that would hide later ones.
+    /// Returns the arguments for the kernel command line, including `bootfabric.rack`. Each layer's arguments end before
+    /// `--` or an unclosed quote, which would hide those of later layers from the kernel.
     pub(super) fn kernel_cmdline(&self) -> String {
         self.joined(appendable)
     }
 
-    /// Returns the length of all arguments. A node refuses a configuration in which it is too large.
+    /// Returns the length of all kernel arguments, including those that `kernel_cmdline` cuts off. `MAX_KERNEL_ARGS` limits it.
     pub(super) fn written_length(&self) -> usize {
         self.joined(str::to_owned).len()
     }
@@ -119,7 +120,7 @@ impl<'a> Checker<'a> {
             self.problem(mistake.at, mistake.field, why);
         }
         let mut malformed = take(&mut self.problems);
-        // The parser goes on after a syntax error, so the value may be refused once more, with its field.
+        // The parser goes on after a syntax error, so one problem may be reported twice. Keep the report that names the field.
         let with_field = malformed.iter().filter(|problem| !problem.field.is_empty());
         let with_field: BTreeSet<Problem> =
             with_field.map(|problem| Problem { field: String::new(), ..problem.clone() }).collect();
@@ -134,7 +135,7 @@ impl<'a> Checker<'a> {
         bmc::use_main_addresses(&mut base);
         base.list_mut().source = source;
         let checked = base;
-        // A field that seems to be missing may be a malformed one.
+        // Malformed fields were left out and now seem to be missing, so drop further problems of them and of their parents.
         let paths = malformed.iter().flat_map(|Problem { field, .. }| {
             field.match_indices('.').filter_map(|(at, _)| field.get(..at)).chain([field.as_str()])
         });
@@ -143,6 +144,7 @@ impl<'a> Checker<'a> {
         malformed.append(&mut self.problems);
         self.problems = malformed;
         self.problems.sort_by(|a, b| (&a.file, a.line).cmp(&(&b.file, b.line)));
+        // The DHCP service has checks of its own. Run them with a placeholder for the server's IP and MAC address.
         if self.problems.is_empty()
             && let Err(error) =
                 Settings::new(checked.dhcp(checked.link().network.hosts().0, ClientKey::ethernet([0; 6])))
@@ -152,7 +154,8 @@ impl<'a> Checker<'a> {
         (checked, self.problems)
     }
 
-    /// Does what [`Self::check`] does, with the `known` list in the place of the texts that have only that.
+    /// Does what [`Self::check`] does, but takes machines and devices from the `known` list. `written` comes from the other
+    /// TOML files: those that have more than `[node]` and `[device]` sections.
     ///
     /// Returns `None` if the list depends on something that has changed, or if there is a problem.
     pub(super) fn check_around(

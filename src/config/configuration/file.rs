@@ -51,6 +51,7 @@ pub(crate) struct Written {
 impl Written {
     /// Reads all texts. Fields with a mistake are left out of the result.
     pub(crate) fn read(texts: &Texts<'_>) -> (Self, Vec<Mistake>) {
+        // Finding all mistakes copies each section, so only a configuration that has one is read that way.
         let hasty = Self::read_by(texts, false);
         if hasty.1.is_empty() { hasty } else { Self::read_by(texts, true) }
     }
@@ -122,7 +123,7 @@ struct Section<'a> {
 }
 
 impl<'a> Section<'a> {
-    /// Returns the fields that are left. Reading the layer reports a value that is not valid.
+    /// Returns the fields that no struct has taken yet; none if a value is invalid, which reading the layer reports.
     fn fields(&self) -> toml::Table {
         let fields = toml::de::Deserializer::from(Spanned::new(0..0, self.table.clone()));
         toml::Table::deserialize(fields).unwrap_or_default()
@@ -221,7 +222,7 @@ impl Reader {
         let names = fields_of::<T>();
         section.known.extend(names);
         let mut part = DeTable::new();
-        // A section has few of the fields that it may have.
+        // Loop over the section's fields and not over `names`, because a section usually sets only a few of those.
         for (name, value) in std::mem::take(&mut section.table) {
             if names.contains(&name.get_ref().as_ref()) { &mut part } else { &mut section.table }
                 .insert(name, value);

@@ -24,7 +24,7 @@ use fields::{Field, Kind};
 const MAX_DEPTH: usize = 8;
 /// Maximum number of files in a signed configuration.
 const MAX_FILES: usize = 1024;
-/// Maximum number of entries to look at. Links can make a small directory endless.
+/// Maximum number of directory entries to look at. Links can make a small directory endless.
 const MAX_ENTRIES: usize = 16 * MAX_FILES;
 
 /// A configuration that was read from a disk.
@@ -107,7 +107,7 @@ impl Folder {
         };
         let texts: Vec<String> = if found.is_dir() {
             reader.add_directory("", 0)?;
-            // An earlier release exports the texts that were generated for it.
+            // A directory that an older bootfabric exported may have generated TOML. Restore the files that the operator wrote.
             reader.files = stored::as_written(&reader.files).into_owned();
             reader.files.keys().filter(|name| is_text(name)).cloned().collect()
         } else {
@@ -127,7 +127,7 @@ impl Folder {
         Ok(folder)
     }
 
-    /// Reads the files at `path` for a proposal, which has none of the fields `secret` and `encrypted`.
+    /// Reads the files at `path` for a proposal, without the files that the fields `secret` and `encrypted` name.
     ///
     /// # Errors
     /// As for [`Self::read`], and if such a file is on the disk.
@@ -144,11 +144,11 @@ impl Folder {
     /// # Errors
     /// If a secret is not available, or the files are not as [`Self::read_without_secrets`] returns them.
     pub fn of_proposal(mut files: ConfigurationFiles, secrets: SecretSource<'_>) -> anyhow::Result<Self> {
-        // Nodes would read such a file in place of the texts that are judged.
+        // Nodes would read such a file in place of the TOML files that the approver reviews.
         if let Some(name) = files.keys().find(|name| stored::is_generated(name)) {
             bail!("the proposal has the file {name}, which only signing may add");
         }
-        // Every member has the encrypted files of all others.
+        // Every member stores all encrypted files, so a proposer could bring one that is meant for other machines.
         if let Some((name, _)) = files.iter().find(|(_, content)| Encrypted::is_marked(content)) {
             bail!("the proposal has {name}, which is a copy of an encrypted file: remove it");
         }
@@ -351,7 +351,7 @@ impl Reader {
         Ok(())
     }
 
-    /// Cleans a file if it is text, and returns that.
+    /// Converts the file `name` to UTF-8 with LF line ends, and returns its text. A file that is not text stays unchanged.
     fn clean(&mut self, name: &str) -> Result<String, Problem> {
         let text = saved::decode(name, self.files.get(name).map_or(&[], Vec::as_slice))?;
         self.files.insert(name.to_owned(), text.clone().into_bytes());
@@ -417,8 +417,9 @@ impl Reader {
             let usual = |text: &str| text.parse::<Mac>().ok().map(|mac| mac.to_string());
             let text = fields::rewrite(&text, &fields, |Field { kind, value, .. }| match kind {
                 Kind::Found(name) => signed.get(name).cloned(),
+                // The name of a configured interface stays, even if it looks like a MAC address.
                 Kind::Nic if !interfaces.contains(value) => usual(value),
-                // This form is kept in either case, so that the text changes only where it must.
+                // The form with colons is kept in upper or lower case, so that the text changes only where it must.
                 Kind::Mac
                     if value.len() == 17 && value.bytes().skip(2).step_by(3).all(|byte| byte == b':') =>
                 {
@@ -498,7 +499,7 @@ pub fn write(folder: &Path, files: &ConfigurationFiles) -> anyhow::Result<()> {
     fs::create_dir_all(folder).with_context(|| format!("cannot create {}", folder.display()))?;
     let is_empty = fs::read_dir(folder).is_ok_and(|mut entries| entries.next().is_none());
     ensure!(is_empty, "{} is not empty: specify a new directory", folder.display());
-    // `config set` would take a part of the files for the whole configuration.
+    // Remove everything after a failure: `config set` would take a partial export for the whole configuration.
     write_files(folder, files).inspect_err(|_| {
         for entry in fs::read_dir(folder).into_iter().flatten().flatten() {
             let _ = fs::remove_file(entry.path()).or_else(|_| fs::remove_dir_all(entry.path()));

@@ -42,19 +42,19 @@ pub struct System {
     pub name_servers: Vec<IpAddr>,
     /// The domains in which short names are looked up.
     pub search: Vec<String>,
-    /// Time servers outside of the group.
+    /// Time servers other than the machines of `time_group`.
     pub ntp: Vec<String>,
     /// The time servers of a site's DHCP lease. They count if the configuration names none.
     pub leased_ntp: Vec<String>,
-    /// The group that keeps the time.
+    /// The group of machines that `ntp = "@GROUP"` makes time servers.
     pub time_group: Option<TimeGroup>,
-    /// The file from which chrony reads them.
+    /// The file from which chrony reads its time servers.
     pub time_sources: Option<String>,
     /// A name of the time zone database.
     pub timezone: Option<String>,
     /// The locale of logins and services.
     pub locale: Option<String>,
-    /// What another program may change, by the names that differences have.
+    /// The entries of `may-differ`: what another program may change without causing drift, such as a path or `unit NAME`.
     pub may_differ: BTreeSet<String>,
     /// The group whose members may become root.
     pub admin_group: Option<String>,
@@ -84,9 +84,9 @@ pub struct System {
     pub user_data: Option<Vec<u8>>,
     /// The node's ports.
     pub ports: model::ports::Ports,
-    /// The ports on which its HTTP service listens now, which differ while it moves to another.
+    /// The ports on which the node's HTTP service listens now. They differ from `ports` while it moves to another port.
     pub http_ports: Vec<u16>,
-    /// Whether to open them in the image's firewall.
+    /// Whether to open the node's ports in the image's firewall.
     pub opens_ports: bool,
     /// The program that `init=` names on the kernel command line.
     pub init: Option<String>,
@@ -265,7 +265,7 @@ pub struct SystemQuery<'a> {
     pub os: &'a Os,
 }
 
-/// Does what `collect` does, which would add a copy of its sorting for each call to the program.
+/// Collects `entries` into a map. `collect` would compile a copy of its sorting code into the program for each caller.
 fn map_of<V>(entries: impl Iterator<Item = (String, V)>) -> BTreeMap<String, V> {
     let mut map = BTreeMap::new();
     map.extend(entries);
@@ -288,7 +288,7 @@ impl Configuration {
         let time_group = self.time_group(query.machine, &layer);
         let mut problems = Vec::new();
         let mut files = BTreeMap::new();
-        // An entry may have its content in another machine's layer. It must not empty a file of the image.
+        // Skip entries without content, which only another machine's layer may supply: they would empty a file of the image.
         for (path, file) in present(layer.files).filter(|(_, file)| file.contents().next().is_some()) {
             let file = self.file(file, &layer.unit_names, &templates);
             files.insert(path.0, file.map_err(|problem| problems.push(problem)).ok());
@@ -489,7 +489,7 @@ impl Configuration {
         (self.domain(address), self.name_servers(machine, address))
     }
 
-    /// Returns the domain that DHCP sends to a machine with this address.
+    /// Returns the domain of the subnet of `address`. It ignores an option `domain-name` that a group or a node sets.
     pub fn domain(&self, address: Option<Ipv4Addr>) -> Option<String> {
         let subnet = address.and_then(|address| self.subnet_of(address)).unwrap_or(&self.link);
         let option = || subnet.options.get(&OptionCode::DomainName.into()).cloned();

@@ -66,7 +66,7 @@ pub(super) fn mac(text: &str) -> Result<ClientMatch, String> {
     if let Ok(Mac(address)) = text.parse() {
         return Ok(ClientMatch::Hardware(ClientKey::ethernet(address)));
     }
-    // InfiniBand has two forms.
+    // InfiniBand addresses have 8 bytes (a GUID) or 20.
     let length = text.split([':', '-']).count();
     if text.contains([':', '-']) && !matches!(length, 6 | 8 | 20) {
         return Err(format!("`{text}` has {length} bytes: a MAC address has 6, like 52:54:00:00:00:01"));

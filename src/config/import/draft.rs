@@ -205,7 +205,7 @@ pub struct Imported {
     pub notes: Vec<String>,
 }
 
-/// What a reader has found.
+/// What an importer has found in another tool's files.
 #[derive(Debug, Default)]
 pub struct Draft {
     /// Whether the file is that of a DHCP server.
@@ -370,7 +370,8 @@ impl Draft {
         }
     }
 
-    /// Returns the section that lists the machines without a MAC address. Only a range may lack it.
+    /// Returns a range section, like `[node."n[1-4]"]`, that lists the machines without a MAC address or client identifier.
+    /// The configuration accepts such a machine only if a range lists it.
     fn unidentified(&mut self) -> Option<Section> {
         let without: Vec<&Machine> =
             self.machines.iter().filter(|machine| !machine.is_identified()).collect();
@@ -474,7 +475,7 @@ impl Draft {
             self.notes
                 .push("tags are written as `vars`, which have an effect only in your own templates".into());
         }
-        // A machine comes after a group of the same name.
+        // If a group and a machine share a name, `owners` keeps the machine, whose section comes later.
         let named = sections.iter().enumerate().filter(|(_, section)| !section.owner.is_empty());
         let owners = named.map(|(at, section)| (section.owner.clone(), at)).collect();
         for round in 0..MAX_ROUNDS {
@@ -500,7 +501,7 @@ impl Draft {
         bail!("the result does not pass `config check`: import fewer machines to find the cause")
     }
 
-    /// Turns the entry with a `problem` into a comment. `owners` has the index of each section.
+    /// Turns the entry with a `problem` into a comment. `owners` has the index of each section by its owner's name.
     fn refuse(
         &mut self,
         sections: &mut [Section],
@@ -513,13 +514,13 @@ impl Draft {
             let entries = &mut sections.get_mut(place.section)?.entries;
             let entry = match place.entry {
                 Some(index) => entries.get_mut(index),
-                // The arguments of its groups are too long together.
+                // The kernel arguments of the machine's groups are too long together, so the machine loses its groups.
                 None if problem.field.ends_with("kernel-args") => {
                     entries.iter_mut().find(|entry| entry.key == "group")
                 }
                 None => None,
             }?;
-            // The check finds a private key in a comment too.
+            // The check finds a private key even in a comment, so a refused comment loses its value.
             if place.is_comment {
                 entry.value = quoted("");
             }
@@ -547,7 +548,7 @@ impl Draft {
             let Some(Section { owner, entries, .. }) = sections.get_mut(at) else { continue };
             for entry in entries.iter_mut().filter(|entry| is_meant(entry)) {
                 entry.is_comment = true;
-                // An image can be built or completed later.
+                // A problem of an image is only a note, because the operator can build or complete the image later.
                 self.remarks.add(key != "image" && !is_of_image, entry.line, &key, owner, &why);
             }
         }
@@ -555,7 +556,7 @@ impl Draft {
     }
 }
 
-/// What a line of the text has, by indexes.
+/// The section and the entry on one line of the generated TOML, as indexes.
 #[derive(Debug, Clone, Copy)]
 struct Place {
     section: usize,

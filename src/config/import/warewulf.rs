@@ -15,7 +15,7 @@ use super::values::{PASSWORD, SECRET, bmc_address, has_login, is_secret, kernel_
 use crate::configuration::file::field;
 use crate::yaml::{self, Node, Value};
 
-/// Most profiles, which bounds their nesting.
+/// Maximum number of profiles. It also bounds the recursion through profiles that include others.
 const MAX_PROFILES: usize = 1000;
 const DEVICES: &str = "network devices";
 /// The tags from which the overlay `chrony` takes its servers.
@@ -74,7 +74,7 @@ impl Layer {
         self.fields.get(&owned(path))
     }
 
-    /// Removes a field, and returns its text and its line. The fields that remain are reported.
+    /// Removes a field, and returns its text and its line. `report` lists the fields that nothing has removed.
     fn take(&mut self, path: &[&str]) -> Option<(String, usize)> {
         self.fields.remove(&owned(path)).map(|field| (field.texts.join(" "), field.line))
     }
@@ -99,6 +99,7 @@ impl Layer {
     fn report(self, owner: &str, remarks: &mut Remarks) {
         for (path, Field { line, .. }) in self.fields {
             let path: Vec<&str> = path.iter().map(String::as_str).collect();
+            // `length` is how many keys of the path the note names.
             let (length, why) = match path.as_slice() {
                 ["ipmi", "password"] => (2, PASSWORD),
                 ["ipmi", "netmask" | "gateway" | "write"] => {
@@ -240,6 +241,7 @@ impl Machine {
         remarks: &mut Remarks,
     ) -> Self {
         let mut listed = own.profiles();
+        // Up to 4.5, a node without profiles has the profile `default`.
         if is_old && listed.is_empty() && known.contains_key("default") {
             listed.push("default".into());
         }
@@ -259,7 +261,8 @@ impl Machine {
             }
             words.extend(layer.words());
         }
-        // These tags add up even if they come from two layers, but a later `ntp` replaces an earlier one.
+        // Warewulf joins the two tags even if they come from two layers, but in bootfabric a later `ntp` replaces an
+        // earlier one. So a machine that has both tags gets both as its own.
         let paths = TIME_SERVERS.map(|tag| owned(&["tags", tag]));
         if paths.iter().all(|path| merged.fields.contains_key(path)) {
             own.fields.extend(

@@ -254,7 +254,7 @@ pub(crate) fn is_local(address: IpAddr) -> bool {
     }
 }
 
-/// Returns the names of `links` in dependency order, lower interfaces first. `None` if there is a cycle.
+/// Returns the names of `links` in dependency order, lower interfaces first. `None` for a cycle, or nesting beyond `MAX_DEPTH`.
 pub(crate) fn order(links: &Links) -> Option<Vec<&String>> {
     let depths: Option<Vec<_>> =
         links.keys().map(|name| Some((depth(links, name, MAX_DEPTH)?, name))).collect();
@@ -263,7 +263,7 @@ pub(crate) fn order(links: &Links) -> Option<Vec<&String>> {
     Some(depths.into_iter().map(|(_, name)| name).collect())
 }
 
-/// Whether the interface `name` is part of a loop, or on top of one.
+/// Whether the interface `name` is part of a loop, or on top of one. Nesting beyond `MAX_DEPTH` counts as a loop.
 pub(crate) fn is_in_loop(links: &Links, name: &str) -> bool {
     depth(links, name, MAX_DEPTH).is_none()
 }
@@ -277,10 +277,10 @@ fn depth(links: &Links, name: &str, left: usize) -> Option<usize> {
     Some(depths?.into_iter().max().map_or(0, |deepest| deepest + 1))
 }
 
-/// Returns the steps from one state to another, in an order that the kernel accepts.
+/// Returns the steps from one state to another, in an order that the kernel accepts; none if a state has a loop.
 pub fn steps(old: &Links, new: &Links) -> Vec<Step> {
     let (Some(old_order), Some(new_order)) = (order(old), order(new)) else { return Vec::new() };
-    // A VLAN is deleted with its parent.
+    // `kept` has the old interfaces that are not deleted. A VLAN is deleted with its parent.
     let mut kept: HashSet<&String> = HashSet::new();
     for name in &old_order {
         let same = new.get(*name).zip(old.get(*name)).is_some_and(|(new, old)| new.kind == old.kind);
@@ -293,6 +293,7 @@ pub fn steps(old: &Links, new: &Links) -> Vec<Step> {
             kept.insert(name);
         }
     }
+    // Whether `link` is a port of a bond, not whether it is a bond.
     let is_bond = |links: &Links, link: &Link| {
         let master = link.master.as_ref().and_then(|master| links.get(master));
         master.is_some_and(|master| matches!(master.kind, Kind::Bond { .. }))
@@ -313,6 +314,7 @@ pub fn steps(old: &Links, new: &Links) -> Vec<Step> {
             steps.extend(gone.map(|address| Step::RemoveAddress(name(), *address)));
         }
     }
+    // Returns the bond or bridge that a kept interface is a port of.
     let is_in = |links: &Links, name: &String| {
         links.get(name).and_then(|link| link.master.clone()).filter(|_| kept.contains(name))
     };
@@ -348,6 +350,7 @@ pub fn steps(old: &Links, new: &Links) -> Vec<Step> {
         for port in ports.filter(|port| !stays_in(port)) {
             steps.push(Step::Join { port: port.clone(), master: name.clone() });
         }
+        // `mtu` is the MTU that the interface has at this point; `None` if that is not known.
         // A bond gives its ports its own MTU, and restores theirs when they leave.
         let mtu = match (&link.kind, before) {
             (_, Some(before)) if !is_bond(old, before) => Some(before.mtu),
@@ -358,7 +361,7 @@ pub fn steps(old: &Links, new: &Links) -> Vec<Step> {
             (Kind::Bridge { .. }, None) => None,
             _ => Some(ETHERNET_MTU),
         };
-        // The driver chooses a new MTU with each mode.
+        // The driver chooses a new MTU with each mode. That MTU stays if `link.mtu` is the default, `ETHERNET_MTU`.
         let has_new_mode = link.mode != before.and_then(|before| before.mode);
         if has_new_mode {
             steps.push(Step::SetMode(name.clone(), link.mode.unwrap_or_default()));

@@ -356,7 +356,8 @@ pub(crate) fn of_phase(phase: &str) -> &'static [Text] {
     }
 }
 
-/// Returns the likely causes of a finding, the most likely first. It guesses at no firewall if one `is_found`.
+/// Returns the likely causes of a finding, the most likely first.
+/// `is_found` says that a firewall was found on the node that has answered the machine: guesses at one are then left out.
 pub(crate) fn of(
     finding: &Finding<'_>,
     machine: &MachineStatus,
@@ -432,7 +433,7 @@ pub(crate) fn of(
         // The machine repeats its steps, so the last one does not show where it fails.
         let is_uefi = machine.has_class("uefi-") && !texts.contains(&SECURE_BOOT);
         let restarts = [LOOPING].into_iter().chain(is_uefi.then_some(SECURE_BOOT));
-        // The boot script too repeats its steps, until a node sends the kernel.
+        // The boot script also repeats its steps until a node sends the kernel. A restart is then the less likely cause.
         let may_queue =
             matches!(finding, Finding::Booting(MissingStep::Kernel | MissingStep::FirstStageFile, _));
         texts = if may_queue {
@@ -462,6 +463,7 @@ pub(crate) fn of(
 }
 
 /// Returns the cause that names the last of the `changes` before a machine was lost, if that was just before.
+/// Each change is the generation of a configuration and its age in seconds, the oldest first.
 pub(crate) fn recent_change(
     finding: &Finding<'_>,
     machine: &MachineStatus,
@@ -546,6 +548,7 @@ pub(crate) fn of_lease_without_boot(dhcp: DhcpFacts) -> Vec<Cause> {
 /// Returns the known reasons why nodes would leave a DISCOVER of this machine unanswered.
 fn unanswered(machine: &MachineStatus, dhcp: DhcpFacts) -> Vec<Text> {
     let mut texts = Vec::new();
+    // A machine's id is its name only if its MAC address is unknown.
     if machine.listed && machine.has_name(&machine.id) {
         texts.push(NO_MAC);
     }
@@ -584,7 +587,7 @@ fn of_failure(failure: &Failure) -> Vec<Text> {
 }
 
 fn of_gap(gap: MissingStep, machine: &MachineStatus) -> Vec<Text> {
-    // The class may be unknown.
+    // The firmware's DHCP class may be unknown, so every machine that is not known to have a BIOS may have UEFI.
     let if_uefi = (!machine.has_class("bios-")).then_some(SECURE_BOOT);
     match gap {
         MissingStep::Address if machine.last == Some(LastStep::PoolFull) => vec![POOL_FULL],

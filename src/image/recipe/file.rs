@@ -263,6 +263,7 @@ impl Checker<'_> {
         self.with_keys(line.span(), text, keys)
     }
 
+    /// Returns the apt source `line` with its `signed-by` keys replaced by their paths in the root.
     fn with_keys(&mut self, at: Range<usize>, line: &str, keys: &mut Keys<'_>) -> String {
         keys.resolve(line).map_err(|why| self.problem(at, why)).unwrap_or_default()
     }

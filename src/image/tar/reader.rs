@@ -85,7 +85,7 @@ pub(crate) struct TarReader<R> {
     map: Option<Map>,
     /// Name of the last member, for errors.
     after: String,
-    /// Whether nobody reads the member with a path.
+    /// The test for paths whose content the caller does not need.
     is_ignored: fn(&[u8]) -> bool,
     has_end_mark: bool,
 }
@@ -103,7 +103,7 @@ impl<R: Read> TarReader<R> {
         }
     }
 
-    /// Lets members whose path `is_ignored` have holes of any size. They are then not filled.
+    /// Accepts sparse files of any size at paths for which `is_ignored` holds. Their holes are not filled with zeros.
     pub(crate) fn ignoring(self, is_ignored: fn(&[u8]) -> bool) -> Self {
         Self { is_ignored, ..self }
     }
@@ -389,7 +389,7 @@ fn has_valid_checksum(header: &Header) -> bool {
 }
 
 /// Returns `name` as a path in the root. Absolute names start at the root, as in container tools and GNU tar.
-/// Returns `None` for a relative name that leads out by `..`.
+/// Returns `None` for a relative name that leads out by `..`, and for a name that is too long or has a NUL byte.
 pub(crate) fn inside(name: &[u8]) -> Option<Vec<u8>> {
     let mut parts: Vec<&[u8]> = Vec::new();
     for part in name.split(|&byte| byte == b'/') {

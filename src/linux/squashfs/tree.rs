@@ -74,6 +74,7 @@ pub(super) struct Piece {
     /// The offset of the block in the squashfs.
     pub(super) start: u64,
     pub(super) length: u32,
+    /// Whether the block is stored compressed.
     pub(super) packed: bool,
     /// The files that it belongs to: equal files share it.
     pub(super) parts: Vec<Part>,
@@ -260,7 +261,7 @@ impl Reader {
         })
     }
 
-    /// Reserves memory: a few bytes of a table can belong to many files.
+    /// Counts `bytes` against the memory limit. Many files can refer to the same table bytes, so a small table can need much.
     fn reserve(&mut self, bytes: usize) -> Result<(), SquashfsError> {
         self.room =
             self.room.checked_sub(bytes).ok_or(SquashfsError::Damaged("too much content for its tables"))?;
@@ -386,6 +387,7 @@ impl Reader {
         Ok(Node::File { size, pieces })
     }
 
+    /// Adds `part` to the piece at offset `start`. `word` holds the stored length of the piece, and whether it is compressed.
     fn part(&mut self, start: u64, word: u32, part: Part) -> Result<(), SquashfsError> {
         let (length, packed) = block_length(word);
         let end = start.saturating_add(length.into());

@@ -158,7 +158,8 @@ pub fn set_up(is_unit: bool) -> anyhow::Result<Outcome> {
     Ok(outcome)
 }
 
-/// Makes all configured directories read-only. The attempt reports those for which that fails.
+/// Covers all configured directories: makes them read-only until their disk is mounted, so that no service writes to memory.
+/// The attempt reports those for which that fails.
 fn cover_directories(state: &Path) -> anyhow::Result<()> {
     let entries: Entries = load(&state.join(ENTRIES))?.unwrap_or_default();
     for path in entries.values().flat_map(|entry| entry.directories.keys()) {
@@ -274,7 +275,7 @@ impl Attempt<'_> {
             let directory = Directory { path, files };
             let was_covered = directories::is_covered(path);
             let is_on_disk = device.as_ref().is_some_and(|device| directories::is_on(path, device));
-            // Whether a mount on it hides nothing that is in use.
+            // Whether a mount on the directory hides nothing that is in use.
             let is_safe = !is_on_disk && (self.is_early || was_covered || directory.is_unused());
             let Some(active) = active.as_deref_mut() else {
                 has_covered |= is_safe && directories::cover(path).is_ok();
@@ -323,8 +324,8 @@ impl Attempt<'_> {
         })
     }
 
-    /// Looks for a claim, unless init may be mounting and assembling disks. No service has claimed one then, and
-    /// [`volume`] claims each disk before it writes.
+    /// Checks whether a program has opened `disk` exclusively (a claim). Does nothing early in the boot, as that could make
+    /// a mount by init fail. No service has claimed a disk then, and [`volume`] claims each disk before it writes.
     fn look_for_claim(&self, disk: &mut Disk) {
         if !self.is_early {
             disk.look_for_claim();

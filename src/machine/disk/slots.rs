@@ -5,7 +5,7 @@
 //! version only when all of it is on the disk. So a power cut at any moment leaves a system that starts.
 //!
 //! Two builds of a version that differ only in their program share one root, with all that the machine has written to it.
-//! The menu of a slot names its root.
+//! Such builds have the same *system*, a hash from `system_of`. The GRUB menu of a slot names its root.
 
 mod own_files;
 mod root;
@@ -207,7 +207,7 @@ impl Slots {
     /// # Errors
     /// If the disk cannot be read or written to.
     pub fn update(&self, directory: &Path, change: impl FnOnce(&mut State)) -> anyhow::Result<State> {
-        // udev skips the events of a disk that is locked itself.
+        // Locks a file and not the disk, because udev skips the events of a locked disk.
         let file = File::create(directory.join("disk.lock")).with_context(cannot_write(directory))?;
         let _lock = lock_as_root(file)?;
         let mut new = self.state()?;
@@ -254,7 +254,7 @@ impl Slots {
         let new_root = place.filter(|_| !keeps_root);
         let root =
             new_root.map(|place| root::Root::plan(&self.disk, place, &blob(&image.root))).transpose()?;
-        // A root that is only half written has nothing of people.
+        // A root with no recorded system or release is unused or half written, so it has no files of users.
         if let Some(root) =
             root.as_ref().filter(|_| systems[number].is_some() || state.spare_release.is_some())
         {
@@ -273,7 +273,7 @@ impl Slots {
             "the disk's chosen version has changed meanwhile"
         );
         if let Some(root) = root {
-            // Without a state, GRUB starts any slot that has a kernel.
+            // Erases the slot's kernel before its root is overwritten: without a state, GRUB starts any slot that has a kernel.
             fat::make(&self.writable()?, boot, self.block, []).with_context(cannot_write(&self.disk))?;
             root.fill(&mount_point)?;
         }
@@ -293,7 +293,7 @@ impl Slots {
         Ok(installed)
     }
 
-    /// Refuses to overwrite the root on `partition` if it has files of people. The root number `in_use` stays.
+    /// Refuses to overwrite the root on `partition` if it has files of users that the remaining root, number `in_use`, lacks.
     fn refuse_loss(&self, partition: &Path, in_use: usize, mount_point: &Path) -> anyhow::Result<()> {
         if self.holds(Path::new("/")) {
             return own_files::refuse_loss(partition, &RetainedRoot::Running, mount_point);
@@ -384,7 +384,7 @@ fn read<T>(
     }
 }
 
-/// Fills the partition with the kernel of a slot. Its line names the release, because the store has several.
+/// Fills the kernel partition of a slot. The kernel command line names the release, because the store has several.
 fn write_boot(
     disk: &File,
     place: Extent,

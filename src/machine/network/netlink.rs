@@ -94,7 +94,7 @@ impl NetlinkError {
     }
 }
 
-/// Directly before the main table. Without a priority, a new rule would precede those of all other programs.
+/// The priority of routing rules, directly before the main table. Without one, a new rule would precede those of other programs.
 const RULE_PRIORITY: u32 = 32_765;
 /// Link monitoring interval of a bond, in milliseconds.
 const BOND_CHECK_MS: u32 = 100;
@@ -193,7 +193,7 @@ pub(super) fn set_infiniband_mode(link: LinkIndex, mode: InfinibandMode) -> Resu
     let mut message = LinkMessage::default();
     message.header.index = link.0;
     message.attributes.push(LinkAttribute::LinkInfo(infiniband(InfoIpoib::Mode(mode))));
-    // Only this kind of request reaches the driver's own settings.
+    // Only `NewLink`, and not `SetLink`, reaches the driver's own settings.
     request("set the InfiniBand mode", RouteNetlinkMessage::NewLink(message), 0)
 }
 

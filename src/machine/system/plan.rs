@@ -96,7 +96,9 @@ pub(crate) struct Plan {
 #[derive(Debug)]
 pub(super) struct Text {
     pub(super) path: &'static str,
+    /// The text that the file has before the plan is applied.
     pub(super) found: String,
+    /// The text that the file must get.
     pub(super) now: String,
     pub(super) changed: Changed,
     pub(super) format: Format,
@@ -329,7 +331,8 @@ impl Planner<'_> {
         now
     }
 
-    /// Hashes what the configuration says about the `lines` of a file. Those of accounts also have what users have set.
+    /// Hashes what the configuration says about the `lines` of a file. Lines of accounts also hold what users have set, such as
+    /// passwords, so only their names and IDs are hashed, together with the configured accounts.
     fn fingerprint(&self, path: &str, lines: &BTreeMap<String, String>) -> Hash {
         let System { users, groups, admin_group, .. } = self.system;
         // The name and the IDs.
@@ -424,7 +427,7 @@ impl Planner<'_> {
     fn locale(&mut self) {
         let Some(locale) = &self.system.locale else { return };
         let text = Wanted::text(format!("LANG={locale}\n"));
-        // Since Debian 13 it is a link to the other file.
+        // Since Debian 13, `/etc/default/locale` is a link to `/etc/locale.conf`.
         if self.exists("/etc/debian_version") && !matches!(self.before(DEBIAN_LOCALE), Node::Link(_)) {
             self.want(DEBIAN_LOCALE, text.clone());
         }
@@ -506,7 +509,7 @@ impl Planner<'_> {
                     self.plan.nodes.entry(directory.to_owned()).or_insert(wanted);
                 }
             }
-            // Since version 2.10, sssd's unit does that at each start.
+            // Since version 2.10, sssd's unit gives these files to a group at each start, and lets that group read them.
             let may_be_shared = is_below(path, "/etc/sssd");
             self.want(path.clone(), Wanted { home: inside, may_be_shared, ..Wanted::new(node) });
         }
@@ -519,7 +522,7 @@ impl Planner<'_> {
         let uid = file.owner.as_ref().map_or(Some(usual.uid), |name| self.id(Database::Users, name, path));
         let gid = file.group.as_ref().map_or(Some(usual.gid), |name| self.id(Database::Groups, name, path));
         let mut mode = file.mode.unwrap_or(usual.mode);
-        // Root stands in for an account that is not known. And a user's own bits are not for the next owner.
+        // Drops setuid and setgid if root stands in for an unknown account, or if a user's file keeps its mode for a new owner.
         let is_from_user =
             file.mode.is_none() && usual.uid != 0 && (uid, gid) != (Some(usual.uid), Some(usual.gid));
         if uid.is_none() || gid.is_none() || is_from_user {

@@ -94,6 +94,7 @@ struct RootPlan {
 enum Leftover {
     /// The previous process may have died before it deleted the blob.
     Drop,
+    /// Keeping only this node's share of the blob's chunks.
     Share,
 }
 
@@ -151,12 +152,13 @@ impl Download {
         }
     }
 
-    /// Tells PID 1 what a machine must run that has started the signed image with this `seal`.
+    /// Tells PID 1 whether this machine may go on with the Secure Boot image that it has started, or must kexec.
+    /// `seal` is the hash by which that image identifies its release.
     async fn check_sealed(&self, seal: Hash) {
         let check = || async {
             self.fetcher.join().await?;
             let permitted = self.in_time("named an image for this machine", self.planner.permitted()).await?;
-            // A store on a disk starts with older settings.
+            // A store on a disk starts with older settings. Wait for the active ones, or a candidate that follows them.
             let is_current = |own: &Shared<ActiveSettings>| {
                 self.catalog
                     .settings
@@ -269,7 +271,7 @@ impl Download {
             return self.without_root(release).await;
         }
         let is_stored = self.fetcher.store.blob(&root.blob).is_some();
-        // For a mounted root, memory was checked before the system took its share. Most of the root is still to be downloaded.
+        // The system already runs from a root that is still arriving. Memory was checked before it started, and is not again.
         let is_mounted = options.role.continues() && LazyFiles::of(&options.state).is_mounted();
         let plan =
             RootPlan::new(options, release.root_mode, is_dropped(&options.state, &root.blob), is_stored);
@@ -390,7 +392,7 @@ impl Download {
         )
     }
 
-    /// Waits while a crowd needs the links for its kernels. This node's boot blobs `took` that long.
+    /// Delays the root while many machines load their kernels over slow links. `took` is the time that the boot blobs needed.
     async fn yield_to_kernels(&self, took: Duration) {
         let Some(mut held) = RootDelay::begin(took, self.servers(), self.demand().await.loading) else {
             return;
@@ -403,7 +405,7 @@ impl Download {
 
     /// Waits until the machine has the memory that `release` needs, before anything large is fetched.
     async fn wait_for_memory(&self, release: &Release) {
-        // PID 1 waits for the result even if the root came with the kernel.
+        // PID 1 waits for `MemoryChecked` even if a kexec has carried the root over.
         if self.fetcher.complete(&release.root).is_some() && self.phase.get() != Phase::FirstStage {
             return;
         }

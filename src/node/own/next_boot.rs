@@ -279,7 +279,8 @@ impl BootPlanner {
     }
 
     /// Returns the kernel command line that a boot script would contain for this machine.
-    /// A site's lease names netmask and router. The line `booted` adds a failed enrolment, and a router that nothing names.
+    /// A lease from the site's DHCP server decides netmask and router. From the present line `booted`, it keeps
+    /// `bootfabric.not-enrolled`, and the router if neither the lease nor the configuration names one.
     pub(super) fn fresh_line(&self, id: ObjectId, release: &Release, booted: &str) -> anyhow::Result<String> {
         self.line_with(id, release, booted, &self.active_arguments()?)
     }

@@ -65,7 +65,7 @@ const MAX_DIFFS: usize = 20;
 
 /// File in the state directory with the image and the kernel arguments that the configuration had when the machine booted.
 const BOOTED_WITH: &str = "booted-with";
-/// File in the state directory with the fixed address that the machine had then; empty if it had none.
+/// File in the state directory with the fixed address that was configured when the machine booted; empty if none was.
 const BOOTED_FOR: &str = "booted-for-address";
 /// Subdirectory of the state directory in which scripts put files with metrics.
 pub(crate) const METRICS: &str = "metrics";
@@ -181,7 +181,7 @@ impl Task for SystemSync {
             }
         };
         if !stays {
-            // The service applies the network.
+            // A service takes over from this process and applies the network. Until then, requests only get an answer.
             while let Some((_, answer)) = network_requests.recv().await {
                 let _ = answer.send(());
             }
@@ -431,7 +431,7 @@ impl OwnSystem {
         let line = sealed::booted(&self.options.state)?;
         let arguments = self.kernel_args(settings, active);
         // The configuration may have changed during the download. A disk's boot loader has its own kernel command line.
-        // A turn in waves must bring the arguments all the same.
+        // A machine that has booted for a candidate must have its arguments, even from a disk.
         let expects_them = self.options.role.stores_in_memory() || settings.id != active.id;
         let is_new = expects_them && !machine::disk::grub::has_arguments(&line, &arguments);
         let boots_with = if is_new { String::new() } else { boots_with(active, &arguments) };
@@ -475,7 +475,7 @@ impl OwnSystem {
     }
 
     /// Returns a hash of what takes effect only after a reboot, if anything does. Also signals this to other programs.
-    /// The `reasons` name what waits for one, beside the image and the kernel arguments.
+    /// `differs` says whether anything does. The `reasons` name those changes, except for the image and the kernel arguments.
     fn pending_reboot(boots_with: &str, reasons: &[String], differs: bool) -> Option<u32> {
         let noted = std::fs::read_to_string(REBOOT_REQUIRED).unwrap_or_default();
         let done = match (differs, noted.as_str()) {

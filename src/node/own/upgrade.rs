@@ -3,7 +3,9 @@
 //!
 //! [`Upgrader`] reads `phase`, `release`, `heads`, `settings`, `rollouts`, `reports`, `configured` and `members`. It alone writes
 //! `step`, `wanted`, `staged` and `disk_problem`.
-//! Aborting it loses nothing: the next process of the node continues from the saved memory. A kexec carries
+//!
+//! A *step* is this machine's progress in a rollout. The *memory* is the `PersistedState`, which contains the step.
+//! Aborting the task loses nothing: the next process of the node continues from the saved memory. A kexec carries
 //! the memory into the next kernel. After any other boot the machine waits for the step that other nodes know.
 
 mod failed_units;
@@ -46,7 +48,7 @@ use crate::transfer::copies::Copies;
 pub(crate) const SILENCE_TIMEOUT: Duration = Duration::from_secs(90);
 /// The file in the state directory that keeps the [`PersistedState`].
 const MEMORY: &str = "upgrade.json";
-/// Pause before the steps of other machines cause the next decision, per machine and in all. A decision counts all machines.
+/// Pause before the steps of other machines cause the next decision: per machine, and at most. Each decision reads all steps.
 /// The end of a task and a signed change do not wait, so a machine still sees an alarm before it reboots.
 const PAUSE_PER_STEP: Duration = Duration::from_micros(100);
 const MAX_PAUSE: Duration = Duration::from_secs(1);
@@ -126,7 +128,7 @@ impl Upgrader {
         let known = self.states.of(mac).await;
         let state = known.map_or_default(|known| known.state);
         let why = state.rollout_failure().map_or_default(|(why, _)| why.to_owned());
-        // No neighbour has seen it load the kernel from its disk.
+        // The node that serves a kernel advances the step. After a boot from its disk, the machine must do that itself.
         let is_from_disk = self.options.first_peers.is_empty()
             && matches!(slots_around(&self.options, self.tasks.fetcher.store.path()).await, Ok(Some(_)));
         let step = if is_from_disk { state.step.after_new_kernel() } else { state.step };
@@ -248,7 +250,7 @@ impl Upgrader {
         let action = assignment
             .filter(|assigned| assigned.target.is_some_and(|id| id != runs))
             .map(|assigned| assigned.rollout.action);
-        // The tracker reads this step only after it has been published.
+        // `rollouts` gets this step only after it has been published, so add it here.
         let mut rollouts = self.catalog.rollouts.get();
         Arc::make_mut(&mut rollouts.steps).insert(mac.0, Report { step, is_confirmed: true });
         let from_network = self.catalog.read(|choice| {

@@ -338,7 +338,7 @@ pub(crate) async fn caught_up(swarm: &SwarmHandle) {
 
 /// Whether a node that has run for this long takes the step of its machine from other nodes, if it has none.
 ///
-/// A boot erases the step. Later on, another member could reboot the machine with a step that it has invented.
+/// A boot erases the step, so a new node must ask. The time is limited, because a member could forge a step to cause a reboot.
 pub(crate) fn adopts_steps(running_for: Duration) -> bool {
     running_for < JUST_BOOTED
 }

@@ -66,7 +66,7 @@ pub(crate) struct AddressChooser<'a> {
     pub(crate) events: &'a Events,
     /// How long to wait for a link before probing it. Without a link, every address would seem free.
     pub(crate) link_timeout: Duration,
-    /// Whether this is an operator's computer. Unlike a machine, it has no client that would replace a guessed address.
+    /// Whether this is an operator's computer. Unlike a machine, its node runs no DHCP client to replace a guessed address.
     pub(crate) is_attended: bool,
     /// Whether this is an operator's computer that may have been started on any network.
     pub(crate) may_be_remote: bool,
@@ -290,7 +290,7 @@ impl AddressChooser<'_> {
             let remembered = SiteServer::offer(&config.store, mac, takeovers);
             return Ok(remembered.filter(|offer| present.iter().any(|own| own.contains(&offer.address))));
         };
-        // The DHCP service starts with it, and reports it.
+        // The DHCP service reads the saved offer when it starts, and reports that server.
         if let Err(error) = (SiteServer { mac, offer, takeovers }).write(&config.store) {
             tracing::warn!("{error:#}");
         }

@@ -47,9 +47,9 @@ pub(super) struct Prepared {
     pub(super) settings: Option<StoredSettings>,
     /// The signed heads, with the node's voucher.
     pub(super) heads: Heads,
-    /// The node's number, and the port of the HTTP service.
+    /// The node's number (its IPv4 address), and the port that its HTTP service has bound.
     pub(super) http: SocketAddrV4,
-    /// The fabric's port of the HTTP service.
+    /// The HTTP port of the other members. It differs from that of `http` if this node could not bind it.
     pub(super) members_port: u16,
     /// The fabric's port of the swarm, and the one on which this node listens.
     pub(super) swarm_port: u16,
@@ -144,7 +144,7 @@ async fn heads_with_voucher(
     if role.takes_vouchers()
         && let Some(applicant) = Applicant::new(config, key.node_id(), http_port)
     {
-        // A node that continues has shown no new boot, and must serve again at once.
+        // Only a first stage asks peers: members vouch for a boot that they have seen, and a successor must serve at once.
         let peers = if role.serves_first_stage() { config.peers() } else { Vec::new() };
         // The first stage of a version that was built while the fabric was open learns only now that it is closed.
         config.private |= applicant.at_start(&mut heads, &peers).await;
@@ -161,7 +161,7 @@ fn bind_http(startup: &mut Startup, address: IpAddr, wanted: u16) -> anyhow::Res
         bound = bind(earlier);
     }
     match bound {
-        // A user can take a high port after a crash of the node. That must not keep the machine from its configuration.
+        // Any user can bind a port above 1023 after the node has crashed. The node must still start, to configure the machine.
         Err(error)
             if startup.role.owns_machine()
                 && matches!(error.downcast_ref(), Some(BindError::InUse { .. })) =>

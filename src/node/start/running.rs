@@ -55,9 +55,10 @@ const LAST_TRANSFERS: Duration = Duration::from_mins(15);
 /// Each attempt interrupts it, and systemd restarts a failing service without end.
 const PAUSES: (Duration, Duration) = (Duration::from_millis(500), Duration::from_secs(60));
 
-/// How long a node that changes its families lets transfers run. Firmware asks no other node for its loader.
+/// How long transfers may finish when the node restarts for other IP families or a closed fabric.
+/// Firmware asks no other node for its loader.
 const LAST_LOADERS: Duration = Duration::from_secs(2);
-/// How long an open node goes on after its fabric was closed. Its neighbours get the change from it meanwhile.
+/// How long a node keeps running after its open fabric was closed, so that it can pass that change to its neighbours.
 const LAST_HEADS: Duration = Duration::from_secs(2);
 /// Most members at which a node with a new address asks to join again.
 const MAX_FIRST_PEERS: usize = 16;
@@ -156,7 +157,8 @@ async fn resume(mut startup: Startup, events: &Events) -> anyhow::Result<Node> {
     wiring::start(startup, events).await
 }
 
-/// Waits until an open node must start again as a member. Cancel safe.
+/// Waits until the open fabric is closed, so that the node must start again as a member. Cancel safe.
+/// Returns the guard that keeps new publications from beginning.
 async fn closed(
     options: &Options,
     swarm: &SwarmHandle,
@@ -292,7 +294,7 @@ impl Node {
         for http in http {
             http.stopped().await;
         }
-        // The process that is being upgraded still sends from the address, and serves from it afterwards.
+        // A stand-in serves only during `node upgrade`. It leaves the added address, which the upgraded process still uses.
         if !self.options.role.is_stand_in() {
             drop(AddedAddress::of(&self.options.config(&self.link.get().name)));
         }
@@ -303,7 +305,7 @@ impl Node {
     /// If the successor fails, returns at once what the node starts with again. The transfers go on.
     async fn hand_over(mut self, successor: UnixStream, transfers: &mut JoinSet<()>) -> Option<Startup> {
         let leases = self.stop_work().await;
-        // Before the swarm: new clients wait in the queues of the sockets until the successor serves them.
+        // The file servers stop before the swarm: new clients then wait in the sockets' queues for the successor.
         let (http, tftp) = self.stop_files();
         for http in http {
             transfers.spawn(http.stopped_within(LAST_TRANSFERS));
@@ -345,7 +347,7 @@ impl Node {
     async fn change_families(self, change: AddressChange) -> Startup {
         let number = self.options.address;
         let mut startup = self.stop_for_new_addresses(change.families, LAST_LOADERS).await;
-        // That socket is of one family or of both.
+        // The TFTP socket was bound for the old families, so the node must bind a new one.
         drop(startup.sockets.take(SocketRole::Tftp));
         change.finish(&mut startup.config, startup.role, number);
         remember(&startup.config, startup.role);
@@ -361,7 +363,7 @@ impl Node {
         tokio::join!(http, OptionFuture::from(tftp.map(|tftp| tftp.stopped_within(drain))));
         self.leave_swarm().await;
         self.store.unlock();
-        // These are bound to no address, and requests wait in their queues.
+        // The boot and control sockets are bound to no IP address, so the node keeps them. Requests wait in their queues.
         let mut sockets = std::mem::take(&mut self.sockets).into_handover();
         sockets.retain(|(role, _)| role.is_for_boot() || *role == SocketRole::Control);
         let mut startup = self.into_startup(leases, sockets);

@@ -61,7 +61,7 @@ pub struct Effect {
     pub change: Regression,
     /// The names of the machines; the MAC address of one without a name.
     pub machines: Vec<String>,
-    /// The harm that this is. A change for machines that are not in service is none, nor is dropping a few.
+    /// The harm that the operator must allow; `None` if the machines are not in service, or if only a few are dropped.
     pub harm: Option<Harm>,
 }
 
@@ -138,7 +138,7 @@ pub(super) fn compare(view: &View<'_>, after: &Choices<'_>) -> Vec<Effect> {
         if machine.is_online && new.listed_as.is_some_and(|name| other_uuids.contains(name)) {
             own.push(Regression::OtherUuid);
         }
-        // A person may have allowed that harm for one rollout, but not for the next.
+        // A reboot that was blocked before is no regression, but only within the same rollout: a new one needs its own `--allow`.
         let next_turn = machine.mac.and_then(|mac| rebooting_after.get(&mac.0));
         let is_known = next_turn
             .is_some_and(|turn| before.rollouts.iter().any(|(_, rollout)| rollout.id == turn.rollout.id));
@@ -182,7 +182,9 @@ pub(super) fn compare(view: &View<'_>, after: &Choices<'_>) -> Vec<Effect> {
     grouped.into_iter().map(|((harm, change), machines)| Effect { change, machines, harm }).collect()
 }
 
-/// Returns what `machines` would get with `choices`. Beside another DHCP server, only a takeover makes the pools count.
+/// Returns what `machines` would get with `choices`.
+///
+/// If another DHCP server assigns the addresses, a small pool is an obstacle only if `choices` give the fabric the authority.
 fn prospects<'a>(view: &View<'_>, choices: &'a Choices<'_>, machines: &[Machine]) -> Vec<Prospect<'a>> {
     let mut prospects = ColdStart::of(choices).prospects(machines, view);
     if !view.uses_pools() && choices.configuration.link().authority != Authority::Fabric {
@@ -211,7 +213,7 @@ fn added(known: &[Machine], after: &Choices<'_>) -> Vec<Machine> {
     let listed = || configuration.by_hardware().filter_map(|(key, name)| Some((Mac(key.mac()?), name)));
     let mut names: HashSet<&str> =
         listed().filter(|(mac, _)| known_macs.contains(mac)).map(|(_, name)| name).collect();
-    // The name of a known machine stands for its UUID or its client identifier.
+    // A known machine that is listed by UUID or client identifier is recognized by its name, and is not added again.
     let otherwise = configuration.identified_without_mac();
     names.extend(known.iter().map(|machine| machine.name.as_str()).filter(|name| otherwise.contains(name)));
     let mut machines = Vec::new();
@@ -238,7 +240,8 @@ fn expected(view: &View<'_>, before: &Choices<'_>) -> Vec<Machine> {
 
 /// Returns the `machines` with the names and the addresses that they have `after` the change.
 ///
-/// Those that only a UUID or a client identifier names get new names. An operator's computer follows its pool.
+/// A machine that is listed only by UUID or client identifier takes the name that `after` gives it.
+/// An operator's computer with a pool address takes the first address of the new pool.
 fn carried_over(
     machines: &[Machine],
     old: &[Prospect<'_>],
@@ -368,12 +371,12 @@ fn loses_most(
 fn harm(change: &Regression, machine: &Machine, prospect: &Prospect<'_>, loses_most: bool) -> Option<Harm> {
     match change {
         _ if !machine.is_in_service() => None,
-        // Otherwise its boot has failed already.
+        // A removed version harms only a machine that still reads its files. The boot of any other has failed already.
         Regression::Obstacle(Obstacle::Stranded(_)) => {
             machine.reads_from_others().then_some(Harm::Unbootable)
         }
         _ if prospect.has_left(machine) => None,
-        // It undoes them again by itself.
+        // The boot applies the entries that cut the machine off, and the machine undoes them again by itself.
         Regression::Reboot(Obstacle::UndoneEntries) => None,
         Regression::Dropped(_) | Regression::Replaced | Regression::Disconnected => {
             loses_most.then_some(Harm::LosingMachines)
@@ -395,7 +398,7 @@ fn rebooting<'a>(view: &View<'_>, choices: &'a Choices<'_>) -> BTreeMap<rollout:
     let mut rebooting = BTreeMap::new();
     let mut going =
         Vec::from_iter(choices.rollouts.iter().filter(|(_, rollout)| rollout.action == Action::Go));
-    // Without the boot of an old node, nobody reboots in a handover.
+    // In a handover, only nodes that are too old to hand over reboot. If `boots` names none, no machine goes down.
     going.retain(|(_, rollout)| {
         !rollout.hands_over() || rollout.kind != rollout::Kind::Reboot { boots: Vec::new() }
     });
@@ -431,7 +434,7 @@ fn stopped_reboot(
     rebooting: &BTreeMap<rollout::Mac, Turn<'_>>,
 ) -> Option<Obstacle> {
     let Turn { rollout, targets } = rebooting.get(&machine.mac?.0).filter(|_| machine.is_online)?;
-    // Two builds can have one name.
+    // Two builds can have one version name, so the release id decides where it is known.
     let is_target = |system: &System| match system.release {
         Some(release) => targets.contains(&release),
         None => system.version == rollout.to,

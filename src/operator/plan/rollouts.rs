@@ -102,7 +102,7 @@ pub fn select<'a>(rollouts: &'a [RolloutStatus], group: Option<&str>) -> anyhow:
     };
     match rollouts.iter().filter(is_selected).collect::<Vec<_>>().as_slice() {
         [one] => Ok(one),
-        // Waves that have ended can say what to do instead.
+        // Falls back to configuration waves that have ended, so that the caller's error can say what to do instead.
         [] => Ok(rollouts
             .iter()
             .find(|known| group.is_none() && known.rollout.as_waves().is_some())
@@ -149,9 +149,10 @@ pub(super) fn take_back(
     Ok((plan, Outcome::Changed(vec![Changed { scope, rollout, step }])))
 }
 
-/// Returns the rollout that `rollout back` means. Without a group, that is never one that waves have followed.
+/// Returns the rollout that `rollout back` means. Without a group, refuses an ended rollout that is older than
+/// a rollout of the configuration (waves).
 ///
-/// Those waves have ended, for example because a colleague was quicker. The rollout before them may be months old.
+/// The operator then probably means the waves, which a colleague may just have ended. The older rollout may be months old.
 fn select_way_back<'a>(
     rollouts: &'a [RolloutStatus],
     group: Option<&str>,
@@ -277,7 +278,7 @@ pub(super) fn skip(planner: &Planner<'_>, group: Option<&str>, machines: &str) -
             known.iter().find_map(|known| {
                 let machines = known.rollout.machines.iter().zip(&known.machines).enumerate();
                 let selected = machines.filter(|(_, (mac, machine))| is_selected(mac, &machine.name));
-                // Replaced hardware has the name of its successor.
+                // Old and new hardware can share a name. Prefer the entry that is not skipped yet, then the offline one.
                 let (place, _) =
                     selected.min_by_key(|(_, (_, machine))| (machine.skipped, machine.online))?;
                 Some((*known, place))
@@ -395,7 +396,7 @@ pub(crate) fn without_excused(view: &View<'_>, known: &RolloutStatus) -> Rollout
     known
 }
 
-/// Plans `rollout` as the next one of `group`.
+/// Signs `rollout` as the next one of `scope`, and returns the plan.
 pub(super) fn sign(
     planner: &Planner<'_>,
     scope: &Scope,

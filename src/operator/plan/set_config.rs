@@ -139,7 +139,7 @@ pub struct Replaced {
 
 /// Where the files to sign come from.
 enum Origin {
-    /// The operator's file or directory, and the settings whose configuration that was last.
+    /// The operator's file or directory, and the id of the settings that it was last exported from or signed as.
     Disk(PathBuf, Option<ObjectId>),
     /// Earlier settings, and their id.
     Log(ObjectId, Box<Settings>),
@@ -255,7 +255,8 @@ fn with_secrets(
     };
     config::review::check_size_of(&files)?;
     let folder = Folder::of_proposal(files, &secret)?;
-    // The review would render the proposer's templates for all machines, and report faults that are beside the point.
+    // The policy is checked before the review, which would render the proposer's templates for all machines,
+    // and report faults that are beside the point.
     if let Some(policy) = planner.author.policy() {
         let configuration = view.lookups.read(&folder.files, settings)?;
         policy.check_configuration(&active, &LoadedConfig { files: folder.files.clone(), configuration })?;
@@ -280,7 +281,7 @@ fn apply(
     let mut faults = [errors.clone(), faults].concat();
     faults.sort();
     let refused = match options.origin {
-        // Nobody reads a warning there, and the proposer lacks the images for `config check`.
+        // A policy signs without a person who reads warnings, and the proposer lacks the images for `config check`.
         _ if planner.author.policy().is_some() => faults.clone(),
         // A way back must not depend on checks that are newer than its files.
         Origin::Log(..) => Vec::new(),
@@ -386,7 +387,7 @@ fn apply(
     Ok((plan.asking([question]).ending_with(epilogue), configured))
 }
 
-/// Refuses those of the `faults` that the active configuration does not have. The others must not hold up an urgent change.
+/// Refuses those of the `faults` that the active configuration does not have. Old faults must not hold up an urgent change.
 fn refuse_new_faults(
     planner: &Planner<'_>,
     now: Option<&LoadedConfig>,

@@ -17,7 +17,7 @@ const RELAPSE: Duration = Duration::from_secs(8);
 /// A machine's step, as nodes replicate it.
 #[derive(Debug, Clone, Copy, Default)]
 pub(super) struct Record {
-    /// Counts the machine's own writes, then those of the nodes that it boots from.
+    /// The record's version: the count of the machine's own writes, then of later writes by the nodes that it boots from.
     order: (u32, u32),
     pub(super) step: Step,
     pub(super) has_failure: bool,
@@ -80,7 +80,7 @@ pub(super) struct Node {
     ends: Duration,
     /// When the drain command was last busy, and how many times in a row.
     pub(super) busy: Option<(Duration, u32)>,
-    /// How often the rollout had been resumed then.
+    /// How often the rollout had been resumed when the drain command was last busy.
     pub(super) resumed: u32,
     /// When the last health check succeeded.
     pub(super) checked: Option<Duration>,
@@ -90,9 +90,9 @@ pub(super) struct Node {
 #[derive(Default)]
 struct Kernel {
     version: String,
-    /// How many of the operator's statements were known. The machine waits for as many.
+    /// The number of operator's statements that the loading node knew. The boot waits for a neighbour that knows as many.
     epoch: usize,
-    /// The memory that a kexec carries.
+    /// The saved state of the upgrade that a kexec passes to the new kernel.
     carried: Option<PersistedState>,
 }
 
@@ -110,11 +110,13 @@ pub(super) struct Machine {
     pub(super) drained_by: Option<u32>,
     /// Whether that drain command has succeeded.
     pub(super) is_empty: bool,
+    /// An injected fault: the drain command reports that the machine is busy.
     pub(super) is_busy: bool,
+    /// An injected fault: health checks fail, whatever the version.
     pub(super) is_sick: bool,
-    /// The newest record of it that another node has ever had. Only the checks know this.
+    /// The newest record of this machine that another node has ever had. Only the simulation's checks read it.
     pub(super) passed_on: Record,
-    /// Whether it has booted through its firmware while no node in reach had that record.
+    /// Whether the machine has booted through its firmware, and was given an older step than that of `passed_on`.
     pub(super) has_lost_step: bool,
     /// The record that it wrote last.
     pub(super) written: Record,

@@ -29,7 +29,7 @@ use super::time::{Time, divide, rate_of};
 use super::view::View;
 use crate::bitfield::Bitfield;
 
-/// Cells are offered in blocks of adjacent ones, in random order: at least [`BLOCKS`], of at most the longest stripe.
+/// Fewest blocks of a large blob. A *block* is up to `LONGEST_BLOCK` adjacent cells, which shuffling keeps together.
 const BLOCKS: u32 = 64;
 const LONGEST_BLOCK: u32 = 32;
 /// Time between two measurements of the pace.
@@ -65,7 +65,7 @@ pub(crate) struct Fetcher<'a> {
 #[derive(Debug, Default)]
 pub(crate) struct Governor {
     active: Option<Active>,
-    /// Whether the crowd holds one copy: governing has ended until the next crowd.
+    /// Whether governing is over until the next crowd: this one holds enough, or no neighbour may get offers.
     done: bool,
 }
 
@@ -216,11 +216,12 @@ impl Governor {
     /// Makes the next offers follow a new set of early cells.
     pub(crate) fn reorder(&mut self) {
         if let Some(active) = &mut self.active {
+            // No block has this length, so `arrange` sorts again.
             active.block = 0;
         }
     }
 
-    /// Returns the offers to make now: the cells for each neighbour, the `early` ones first.
+    /// Returns the offers to make now: the cells for each neighbour. The `early` ones, which machines wait for, go first.
     /// A neighbour that is new to the crowd gets at least an empty offer.
     pub(crate) fn offers(
         &mut self,

@@ -153,7 +153,7 @@ impl Task {
                     }
                 }
                 Some(copied) = self.copies.join_next() => {
-                    // Neither panics nor is aborted.
+                    // The task that copies neither panics nor is aborted.
                     if let Ok(copied) = copied {
                         self.copied(copied);
                     }
@@ -231,7 +231,7 @@ impl Task {
         Some(damaged)
     }
 
-    /// Reviews the share of a blob. A share that lacks nothing does not need the damaged chunks.
+    /// Reviews the share of a blob. If the share lacks nothing, the store stops counting dropped chunks as damage to repair.
     fn review(&mut self, blob: BlobId, room: u64) -> Option<Review> {
         let damaged = self.lose_damaged(blob);
         let review = self.core.review(self.now(), blob, room)?;
@@ -254,7 +254,7 @@ impl Task {
             if priority > running.priority {
                 running.priority = priority;
                 if running.copying.is_none() {
-                    // The store may be ahead of the core. The transfers that wrote those chunks will report them.
+                    // Passes no chunks, although the store may have new ones: the transfers that wrote them report them.
                     self.core.fetch(now, &known.grid, &Bitfield::empty(known.grid.chunks()), priority);
                 }
             }
@@ -359,6 +359,7 @@ impl Task {
         self.buffers = Buffers::default();
     }
 
+    /// Whether `blob` contains the index of another blob. An index that is too long for an object is stored as a blob.
     fn is_index_blob(&self, blob: &BlobId) -> bool {
         self.blobs.values().any(|known| known.blob.index().index_blob() == Some(*blob))
     }

@@ -1,7 +1,8 @@
 //! The task of one [`HttpSource`](super::HttpSource): one connection, whose answers come in the order of the requests.
 //!
 //! Owns the socket. When a connection breaks, the request whose answer was due fails; those written after it are
-//! written again on the next connection, once.
+//! written again on the next connection. If the connection broke between two answers, the peer may just have closed
+//! it as idle, so the request whose answer was due gets one more attempt too.
 
 use std::collections::VecDeque;
 use std::net::SocketAddr;
@@ -155,8 +156,9 @@ struct Connection<'a> {
     current: Option<IncomingAnswer>,
     /// How many requests at the front of the queue have been written.
     written: usize,
+    /// Whether a complete answer has arrived on this connection.
     answered: bool,
-    /// The end of the stall window, and the bytes received in it.
+    /// The time by which `min_progress` bytes must have arrived, and the bytes so far. With fewer, the peer has stalled.
     window: (Instant, u64),
     watermark: Watermark,
 }

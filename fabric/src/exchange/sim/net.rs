@@ -5,6 +5,8 @@
 //! way, so that a busy receiver slows its senders down and they serve others meanwhile, like TCP flows that share
 //! links. Between two nodes there is one flow in each direction, with the answers in the order of the requests.
 //!
+//! Times are in microseconds. A field named `*_free` is the time at which a link has carried all that waits for it.
+//!
 //! Owns links, flows and counters. Knows nodes only by number, and nothing about the meaning of the bytes.
 
 use std::collections::VecDeque;
@@ -35,12 +37,13 @@ struct Flow {
     from: NodeIndex,
     to: NodeIndex,
     answers: VecDeque<Answer>,
+    /// The number of quanta that were sent and not delivered yet.
     window: u32,
     /// Whether the flow is in its sender's ring.
     active: bool,
     /// The racks of the flow's two ends, if they differ.
     crosses: Option<(u32, u32)>,
-    /// Nothing arrives before this time, because a lost segment is sent again.
+    /// The earliest arrival of the next quantum, and of the next message: neither overtakes one that a loss has delayed.
     bytes_clear: u64,
     messages_clear: u64,
 }

@@ -94,7 +94,8 @@ impl State {
         let mine = self.own_credential();
         let applicant = self.application();
         let mut yours = self.membership_of(to);
-        // A machine that only a revoked key admitted asks for admission once it knows.
+        // A peer that refused this node may lack a revocation. So may one that is no member here: if only a revoked key
+        // admitted it, it asks for admission once it learns of the revocation.
         if self.refused_by.remove(&to) || yours.is_none() {
             yours = self.next_revocation().or(yours);
         }
@@ -152,7 +153,7 @@ impl State {
     }
 
     /// Handles the other end's reply; an error if either end refuses.
-    /// Its grant counts only if this node accepts it too.
+    /// Returns the other end's grant of access to its blobs only if both ends accept.
     fn receive(&mut self, from: Remote, reply: Reply, now: Instant) -> Result<BulkGrant, Refusal> {
         match reply {
             Reply::Accepted(acceptance) => {
@@ -178,6 +179,7 @@ impl State {
     }
 
     /// Accepts or refuses a node. If it is accepted, a connection is counted.
+    /// `fresh` becomes the node's token for this node's blobs, unless another connection has given it one.
     fn decide(&mut self, node: NodeId, fresh: BulkToken) -> Reply {
         let own = self.own_credential();
         let Some(theirs) = self.membership_of(node) else {
@@ -207,7 +209,8 @@ impl State {
         }
     }
 
-    /// Merges memberships and vouchers; true if one of them is outdated. A revocation must come before them.
+    /// Merges memberships and vouchers; true if one of them is outdated.
+    /// Callers pass `yours` first: it may be a revocation, which must take effect before the sender's membership is judged.
     fn merge_all<'a>(&mut self, memberships: impl IntoIterator<Item = &'a Option<Vec<u8>>>) -> bool {
         let merged = memberships.into_iter().flatten().map(|bytes| self.heads.merge_credential(bytes));
         let outdated = merged.fold(false, |any, one| any | matches!(one, Err(HeadError::Superseded { .. })));
@@ -296,7 +299,7 @@ impl AdmissionControl {
         self.state.lock().merge_all([&Some(withdrawal)]);
     }
 
-    /// Handles the listener's reply and returns the dialler's.
+    /// Handles the listener's reply. Returns the dialler's reply, which *closes* the handshake, and a guard if both accept.
     pub(crate) fn close(
         self: &Arc<Self>,
         from: Remote,
@@ -321,7 +324,7 @@ impl AdmissionControl {
         Ok(outcome)
     }
 
-    /// Handles the dialler's reply.
+    /// Handles the dialler's reply, the last message of the handshake. It does not end the connection.
     pub(crate) fn closed(&self, from: Remote, closing: Reply, now: Instant) -> Result<(), Refusal> {
         let mut state = self.state.lock();
         let received = state.receive(from, closing, now).map(|grant| state.granted(from, grant));

@@ -2,7 +2,7 @@
 //!
 //! For each author, topic and key, the record with the highest revision is the current one. The table drops and
 //! refuses [obsolete](super::rivals) records of dead authors. Each author has a [share](super::authors) of the table: if
-//! it is full, the author with the most records loses one, dead authors first. So the table depends on the
+//! the table is full, the author with the most records loses one, dead authors first. So the table depends on the
 //! set of records received and on who is live, not on the order of events. Tables converge when the lists of members do.
 //!
 //! The table keeps records in the batches in which they were signed, because only a whole batch can be verified. The
@@ -47,6 +47,7 @@ impl BatchId {
 #[derive(Debug)]
 struct StoredBatch {
     author: NodeId,
+    /// The author's public key.
     key: [u8; 32],
     signature: Box<[u8]>,
     hashes: Box<[LeafHash]>,
@@ -288,7 +289,7 @@ impl Table {
     }
 
     /// Whether to accept one of this node's own records from a peer. If this node has written the key since it started,
-    /// that newer record must get a higher revision instead.
+    /// it keeps its value and marks the key as `refused`, so that `renew` signs that value with a higher revision.
     fn is_of_an_earlier_run(&mut self, body: &Body) -> bool {
         self.revision = self.revision.max(body.revision);
         let key = body.full_key();
@@ -505,6 +506,7 @@ impl Replicated for Table {
             Leaf::Record { body, .. } => body.len() + 8,
             Leaf::Hash(_) => 17,
         };
+        // The key (32 bytes), the signature (64), and two lengths.
         98 + batch.leaves.iter().map(leaf).sum::<usize>()
     }
 }

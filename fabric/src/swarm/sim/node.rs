@@ -23,12 +23,13 @@ use crate::swarm::watch;
 
 /// Time to verify and merge a description that was pulled.
 const VERIFYING: Duration = Duration::from_micros(100);
-/// Delay until the records learn of a change of the members. A real node is quicker, which would take most of the time here.
+/// Delay until the table of records learns who is live. A real node is quicker, but that would make the simulation slow.
 const LISTING: Duration = Duration::from_secs(1);
 /// Bytes of the values of a boot's records: state, lease, host keys.
 const RECORDS: [usize; 3] = [120, 30, 60];
 
-/// A [frame](crate::swarm::frame::Frame) whose descriptions need no verifying. Digests are those of the records.
+/// A [frame](crate::swarm::frame::Frame) whose descriptions need no verifying.
+/// The number in `Hello` and `Ping` is the digest of the sender's records.
 #[derive(Clone)]
 pub(super) enum Message {
     Hello(Arc<Description>, u64),
@@ -68,6 +69,7 @@ impl Message {
 
 pub(super) enum Input {
     Time,
+    /// The node is to announce that it boots others.
     Boots,
     Record(NewRecord),
     Shutdown,
@@ -82,6 +84,7 @@ pub(super) enum Output {
     Dial(SocketAddr),
     Send(End, Message),
     Close(End),
+    /// The node spends this time computing, so the simulator pauses it.
     Busy(Duration),
     /// A machine that this one has dialled has become a peer, or has gone.
     Link {
@@ -105,6 +108,7 @@ pub(super) struct Node {
     pub(super) records: Replica<Table>,
     connections: BTreeMap<End, Connection>,
     peers: BTreeMap<NodeId, (End, PeerConnection)>,
+    /// When the peers are next sent the set of this node's neighbours.
     neighbours_at: Option<Instant>,
     /// When the records next learn who is live.
     listing_at: Option<Instant>,

@@ -7,7 +7,9 @@
 //! moved to another network. Only two things end that: a server that answered no probe proves to be a node, or a
 //! [check](Core::check_site_server) finds the server silent.
 //!
-//! A server that appears where nodes [have leased addresses](super::newcomers) has fewer rights.
+//! A server that appears where nodes [have leased addresses](super::newcomers) is a *newcomer*. The nodes yield to it
+//! only if it offers the link's subnet; otherwise they report it as a *rival*. A *takeover* is an operator's request that
+//! the nodes give addresses again, and starts a check.
 //!
 //! Yielding outlasts restarts. The caller may store the server for the next start, and a node that has yielded answers the
 //! probes of its fabric with a notice. A notice does not count if it is older than the latest takeover, or about
@@ -45,7 +47,8 @@ const CHECK_TIME: Duration = Duration::from_secs(30);
 pub(super) const REPORT_AGAIN: Duration = Duration::from_secs(300);
 /// Most servers remembered. A link has one, or a few by mistake.
 const MAX_SERVERS: usize = 16;
-/// The ranks that answer a probe with a [`SiteServerNotice`]. The first may be dead, too old, or the node that asks.
+/// Number of ranks that answer a probe with a [`SiteServerNotice`]. One is not enough: that node may be dead, run an
+/// older program, or be the one that asks.
 const REMINDING_RANKS: usize = 3;
 /// The reason in the event about another server.
 const OTHER_SERVER: &str = "another DHCP server gives addresses on this link";
@@ -140,7 +143,7 @@ impl Site {
         self.yielded.is_some_and(|yielded| yielded.is_newcomer)
     }
 
-    /// Whether the server that this node yielded to has answered a probe. The silence of another one proves little.
+    /// Whether the server that this node yielded to has answered a probe. If it never has, its silence proves little.
     pub(super) fn answers_probes(&self) -> bool {
         self.yielded.is_some_and(|yielded| yielded.is_certain)
     }
@@ -257,7 +260,7 @@ impl Core {
     }
 
     /// Handles a probe; returns false for other packets. Nodes of the sender's fabric may remind it of the site's server.
-    /// In another fabric the node with the first rank answers, so that both fabrics know of each other.
+    /// If the probe is from another fabric, rank 0 answers, so that both fabrics know of each other.
     pub(super) fn handle_probe(&mut self, packet: &Packet) -> bool {
         let Some((fabric, server)) = probe::sender(packet) else { return false };
         if self.acting() == Mode::Off || packet.message_type != MessageType::Discover {
@@ -371,6 +374,7 @@ impl Core {
 
     /// Whether another node of this fabric has this address.
     pub(super) fn is_node(&self, server: Ipv4Addr) -> bool {
+        // On the link's subnet only a node's claim in the lease table counts. Elsewhere the list of nodes counts too.
         self.is_address_of_a_node(server)
             && !self.settings.subnet_of(server).is_some_and(|served| self.settings.is_link(served))
             || self.table.at(server).any(|lease| lease.state == LeaseState::Member)
@@ -524,6 +528,7 @@ impl Core {
         self.is_link_shared() && !self.knows(request)
     }
 
+    /// Whether the client has a reservation, or an entry in the lease table.
     pub(super) fn knows(&self, request: &Request) -> bool {
         self.settings.reservation(&request.client.identity()).is_some()
             || self.table.get(&request.holder()).is_some()

@@ -19,8 +19,9 @@ pub const CODE_DIGITS: usize = 12;
 const MAX_NAME: usize = 24;
 /// Default mode of the filesystem's top directory: like `/tmp`.
 const MODE: u32 = 0o1777;
-/// Where an entry with `directories` is mounted by default, and its mode there. SELinux's policies relabel nothing in it.
+/// The parent of the default mount points of entries with `directories`. SELinux's policies relabel nothing below it.
 const HIDDEN: &str = "/mnt/bootfabric";
+/// Default mode of the top directory of a filesystem at such a default mount point.
 const HIDDEN_MODE: u32 = 0o700;
 /// Directories whose files the system needs. An empty filesystem must not hide them.
 const NEEDED: [&str; 8] = ["/boot", "/root", "/usr", "/usr/bin", "/usr/lib", "/usr/sbin", "/var", "/var/lib"];
@@ -262,7 +263,7 @@ pub struct Volume {
     pub fault: Option<String>,
 }
 
-/// The paths that the configuration writes in a directory. `false` marks one whose content is not known now.
+/// The paths that the configuration writes in a directory. `false` marks one to leave untouched, as its content is unknown.
 pub type ConfiguredFiles = BTreeMap<String, bool>;
 
 impl Volume {

@@ -68,6 +68,7 @@ impl Column {
         Self::usual(title).or_else(|| Self::rare(title))
     }
 
+    /// Returns the field that a common title names.
     fn usual(title: &str) -> Option<Self> {
         let title = plain(title);
         let is_address = |rest: &str| matches!(rest, "" | "ip" | "ipv4");
@@ -91,7 +92,7 @@ impl Column {
         })
     }
 
-    /// Reads the titles that count only if no usual one fills the field.
+    /// Returns the field that a less common title names. A column with a usual title wins if its cells fit as well.
     fn rare(title: &str) -> Option<Self> {
         let title =
             ["address", "adresse", "addr"].iter().fold(plain(title), |title, word| title.replace(word, ""));
@@ -118,7 +119,7 @@ impl Column {
     }
 }
 
-/// A value of `--column`: a field, and the title or number of its column. Without either, no column fills the field.
+/// A value of `--column`: a field, and the title or number of its column. With `FIELD=` alone, no column fills the field.
 #[derive(Debug, Clone)]
 pub struct Choice {
     pub(super) column: Column,
@@ -188,7 +189,7 @@ impl Source<'_> {
         if self.title.is_empty() { (self.index + 1).to_string() } else { format!("`{}`", self.title) }
     }
 
-    /// Returns the option that takes it for `column`.
+    /// Returns the `--column` option that assigns this column of the file to the field `column`.
     fn option(&self, column: Column) -> String {
         format!("--column {}={}", column.name(), self.index + 1)
     }
@@ -330,7 +331,7 @@ impl Columns {
         ))
     }
 
-    /// Returns the filled cells of a `row` for a field. Only those of groups can differ.
+    /// Returns the filled cells of a `row` for a field. Several columns of one field agree, unless the field is `Group`.
     pub(super) fn cells<'a>(&'a self, row: &'a Row, column: Column) -> impl Iterator<Item = &'a str> {
         self.0
             .get(&column)

@@ -104,7 +104,7 @@ fn change(disk: &Disk) -> Option<LayoutChange> {
     }
 }
 
-/// Explains why a code of the entry has no effect on a disk, if it stands for a part of the content.
+/// Returns a remark if the entry lists an erase code that covers only a part of the disk's content, and so has no effect.
 fn partial_code(entry: &Volume, disk: &Disk) -> String {
     let codes = disk.content.as_ref().and_then(Content::code).into_iter().flat_map(|code| &code.partial);
     let mut listed = codes.filter(|code| entry.erase.contains(code));
@@ -122,7 +122,7 @@ fn is_permitted(entry: &Volume, disk: &Disk) -> bool {
     code(disk).is_some_and(|code| entry.erase.contains(code))
 }
 
-/// Returns the field that allows erasing `disks`.
+/// Returns the line of configuration, `erase = ...`, that allows erasing `disks`.
 fn permission(disks: &[Placed<'_>]) -> String {
     let codes: BTreeSet<&String> = disks.iter().filter_map(|(_, disk)| code(disk)).collect();
     match Vec::from_iter(codes).as_slice() {
@@ -139,6 +139,7 @@ impl<'a> Facts<'a> {
     /// Decides about the entries for which `is_open` returns true. The others are set up already.
     pub(super) fn decide(&self, is_open: impl Fn(&str) -> bool) -> BTreeMap<String, Decision> {
         let mut open: Vec<_> = self.entries.iter().filter(|(name, _)| is_open(name)).collect();
+        // Entries that name their disks choose first, then rules with a `count`, then the rest. Narrower rules go first.
         open.sort_by_key(|(_, entry)| match entry.disks {
             Some(Disks::Rule(rule)) => Some((entry.count.is_none(), rule)),
             _ => None,
@@ -360,6 +361,7 @@ impl<'a> Facts<'a> {
             };
             return Decision::lack([reasons(&reported), vec![lack], reasons(&passed)].concat().join("; "));
         }
+        // Prefers the disks that the entry had before, then those that need no erase code, then the smallest.
         usable.sort_by_cached_key(|(_, disk)| (former(disk).is_none(), !is_free(disk), disk.size));
         usable.truncate(wanted.unwrap_or(u8::MAX.into()));
         let mut decision = Decision::of(Step::Make(usable.iter().map(|(index, _)| *index).collect()));

@@ -1,6 +1,9 @@
 //! Describes the disks of this machine: their names, their kind, and what uses them. Writes nothing.
 //!
-//! Only [`Disk::look_for_claim`] opens a disk exclusively, which can make a mount fail that begins at the same moment.
+//! A *claim* is an exclusive open of a device (`O_EXCL`), as by a mount. Of the checks here, only [`Disk::look_for_claim`]
+//! claims a disk, which can make a mount fail that begins at the same moment.
+//!
+//! A *stripe* is the device-mapper device that joins the disks of one entry of `scratch`.
 
 use std::fmt;
 use std::fs::{self, File, TryLockError};
@@ -288,7 +291,7 @@ impl Disk {
             Ok(content) => self.content = Some(content),
             Err(error) => self.obstacle = Some(Obstacle::Unreadable(error.to_string())),
         }
-        // udev may not have made the link yet.
+        // fstab may name the filesystem by its UUID before udev has made the link in `/dev/disk` that `listing` follows.
         if let Some(Content::Scratch { label, .. }) = &self.content
             && listed_devices().is_ok_and(|names| names.iter().any(|name| name.ends_with(&label.set)))
         {
@@ -387,7 +390,7 @@ impl Listed {
             Some(Content::Scratch { label, change, .. }) => (Some(label.entry.clone()), change.is_none()),
             _ => (None, false),
         };
-        // Kept scratch is always mounted, so its code could never be seen otherwise.
+        // Unchanged scratch shows its erase code even while it is in use, because kept scratch is always mounted.
         let has_code =
             disk.obstacle.as_ref().is_none_or(|obstacle| is_unchanged && *obstacle != Obstacle::Claimed);
         Self {

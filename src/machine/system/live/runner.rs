@@ -31,7 +31,7 @@ const LASTING: &str = "lasting";
 const NOTES: &str = "changed-files";
 /// Exists once systemd accepts commands.
 const SYSTEMD_SOCKET: &str = "/run/systemd/private";
-/// How long to wait for that, and how long another init gets to mount fstab.
+/// How long to wait for systemd's socket, and how long another init gets to mount fstab.
 const SYSTEMD_TIMEOUT: Duration = Duration::from_secs(60);
 const OTHER_INIT: Duration = Duration::from_secs(5);
 /// How often units are checked while one starts. A service that fails within this time never counts as started.
@@ -77,11 +77,12 @@ pub struct Runner {
     configured: Persistent,
     parameters: EarlierValues,
     before_init: EarlierValues,
+    /// The mount points with the option `x-systemd.automount`, and those with `bg`.
     automounts: BTreeSet<String>,
     background: BTreeSet<String>,
     /// The mount points that require a unit. Each attempt runs that unit again, which may format a disk.
     prepared: BTreeSet<String>,
-    /// The mount points for which nothing waits.
+    /// The mount points with the option `nofail`, for which nothing waits.
     optional: BTreeSet<String>,
     /// The units that are not fine.
     health: BTreeMap<String, Health>,
@@ -228,8 +229,8 @@ impl Runner {
         self.save();
     }
 
-    /// Queues the actions that repair what somebody has changed, after a [change](Self::change). A drain may have
-    /// stopped units, so they are left alone unless it `includes_units`.
+    /// Queues the actions that repair drift, after a [change](Self::change). A drain may have
+    /// stopped units, so they are left alone unless `includes_units` is true.
     pub fn repair(&mut self, includes_units: bool) {
         let mut drift = std::mem::take(&mut self.kernel_drift);
         if includes_units {
@@ -330,6 +331,7 @@ impl Runner {
     fn action_ended(&mut self, id: Id, result: Result<(), String>) {
         self.running.remove(&id);
         let Some(action) = self.queue.end(id, result, Instant::now()) else {
+            // The action has failed. A mount that requires a unit is not retried by itself, because that may format a disk.
             return self
                 .queue
                 .park(|action| matches!(action, Action::Mount(point) if self.prepared.contains(point)));

@@ -108,7 +108,7 @@ impl StatusReader {
         served
     }
 
-    /// Whether a node serves `file` with `up --files`, or may do so once `loaders` names it.
+    /// Whether a node serves `file` with `up --files`, or may have it: other nodes announce only the files that `loaders` names.
     pub(crate) async fn may_serve(&self, file: &str) -> bool {
         if self.files.is_served(file).await {
             return true;
@@ -258,7 +258,7 @@ impl StatusReader {
         self.listed(&self.states().await, &self.symptoms().await)
     }
 
-    /// Returns a function that gives the kinds of addresses of the host with a number.
+    /// Returns a function that gives the address families of a host, by its number (its IPv4 address).
     ///
     /// A running node may be too old for the configuration, or may not have followed it yet, so what it announces counts.
     fn families(&self) -> impl Fn(Ipv4Addr) -> Families + use<> {
@@ -311,7 +311,7 @@ impl StatusReader {
         });
     }
 
-    /// Whether everybody may read the page. An operator who admits each machine keeps that closed too.
+    /// Whether everybody may read the status page. It is closed in a private fabric whose members may not vouch for machines.
     pub(crate) fn has_public_page(&self) -> bool {
         !self.options.private || self.catalog.swarm.heads(|heads| heads.admission_id().is_some())
     }

@@ -47,7 +47,7 @@ const FIREWALL_RETRY: Duration = Duration::from_secs(8);
 const POLL: Duration = Duration::from_secs(2);
 /// How long an address may be missing before the node takes another. A DHCP client removes it before it renews it.
 const ADDRESS_GRACE: Duration = Duration::from_secs(2);
-/// How long a restored address must stay, and the pause after it has not for several times.
+/// How long a restored address must stay to count as repaired. Also the pause after several repairs in a row have not lasted.
 const CONTEST: Duration = Duration::from_secs(5);
 /// Most addresses of the pool whose routes are looked up. A route may cover only a part of the subnet.
 const SAMPLES: u32 = 16;
@@ -150,7 +150,8 @@ impl ServingCheck {
         Some(Problem::SecondServer { port, program: owner.command })
     }
 
-    /// Whether no request follows the leases of a node that is alone. Neighbours test its ports, and may serve its machines.
+    /// Whether a machine has got a lease, and has not requested its boot script.
+    /// Always false while peers are connected: they test this node's ports, and may have got the request.
     fn has_silent_machines(&mut self) -> bool {
         let now = Instant::now().into_std();
         if self.polled.is_none() || self.connected.get() > 0 {
@@ -313,7 +314,7 @@ impl Network {
         dhcp.handle.state().await.is_ok_and(|state| state.acting == Mode::Full)
     }
 
-    /// Whether the node's own address answers a probe from another interface. Machines then get what leaves there.
+    /// Whether the node's own address answers a probe from the interface `other`. If so, packets sent there reach machines too.
     async fn is_on_same_switch(&self, other: &str) -> bool {
         let Ok(other) = Interface::find(other) else { return false };
         let Options { families, address, .. } = &*self.options;

@@ -3,6 +3,9 @@
 //! A [`Trial`] watches one change. If the machine loses its peers, the trial withholds the entries of that change. If the
 //! peers then return, the change was at fault, and stays undone. If they do not, it is applied again.
 //!
+//! An *entry* is one item of the configuration, such as a file or a unit. The *witnesses* are the peers that the machine probes.
+//! *Steps* are the actions that apply a change, such as the restart of a unit. A *refused* change stays undone.
+//!
 //! A boot is a change too, from the image's own entries. There, the peers may simply have left, so only one that is on the link
 //! and does not answer counts as lost.
 //!
@@ -179,7 +182,7 @@ impl Clock {
     }
 }
 
-/// The time that the switch port gets after a change. Many NICs reset their link then, and the switch begins again.
+/// The time that a switch port gets to forward packets again. It restarts when the link returns: many NICs reset it at a change.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 struct PortTime {
     is_down: bool,
@@ -315,6 +318,7 @@ impl Trial {
             return;
         }
         self.settings_arrived(false, now);
+        // Neighbours may still report the firewall of a change that has just been undone.
         let is_stale = self.undone_at.is_some_and(|at| now < at + SLOWEST_PORT);
         let mut open = Open {
             change,
@@ -349,7 +353,7 @@ impl Trial {
             }
         }
         if open.change.edits.is_empty() {
-            // The correction has returned to the entries before.
+            // The new change reverts the one that was watched, so only older changes are left to watch.
             let Some(older) = open.older.take() else { return };
             open.change = older;
         }
@@ -452,7 +456,7 @@ impl Trial {
         if !port.is_over(now.saturating_sub(*since), seen.has_link) {
             return None;
         }
-        // A wrong network also hides all nodes on the link.
+        // Wrong interfaces also hide all nodes on the link, so only a system change can blame the switch for that.
         open.was_alone = seen.is_alone && self.scope == Scope::System;
         self.undo(if seen.has_answer { Reason::Blocked } else { Reason::Silence }, now)
     }

@@ -85,6 +85,7 @@ pub(crate) struct Tasks {
     /// The settings of this machine's own system.
     pub(crate) settings: Reader<Option<Shared<ActiveSettings>>>,
     pub(crate) candidates: Reader<Candidates>,
+    /// The root that this machine boots next, which the store must keep.
     pub(crate) staged: Writer<Option<BlobId>>,
     /// The installed disk, if it has room for two versions.
     pub(crate) disk: Option<OwnDisk>,
@@ -335,7 +336,7 @@ impl Tasks {
         let own_health = rollout.rules_of(self.mac()).health;
         let first = match (&rollout.program, rollout.proof()) {
             (Some(ProgramStage::Handover { health, .. }), _) if is_handover => {
-                // With a drain, the machine's own command has the check of that drain.
+                // A handover drains nothing, but `own_health` may include the check of a drain. `health` never does.
                 let health = if rollout.drains(self.mac()) { health } else { &own_health };
                 (health.as_str(), shell(health))
             }

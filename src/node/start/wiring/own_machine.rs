@@ -41,7 +41,7 @@ use crate::subjects::{
 };
 
 impl Wiring {
-    /// Starts the tasks that download and keep blobs. Returns the way to start sharing the root.
+    /// Starts the tasks that download and keep blobs. Returns the channel on which a message starts sharing the root.
     fn start_content(&mut self, write: ContentWriters, network: NetworkClient) -> mpsc::Sender<()> {
         let read = &self.read;
         let options = &self.options;
@@ -202,7 +202,7 @@ impl Wiring {
         } else {
             write.wanted.set(Wanted::Active);
         }
-        // The first agent of a signed image applies nothing to the machine.
+        // In a signed image, a first agent (`unchecked`) only finds out what the machine must run, and applies nothing.
         if let Some(identity) = self.options.dhcp_identity()
             && role.manages_machine()
             && self.options.unchecked.is_none()
@@ -231,6 +231,7 @@ impl Wiring {
     /// Starts the DHCP client of each family that this machine has.
     fn start_leases(&mut self, identity: Identity, lease: Writer<ClientLease>) {
         let families = self.options.families;
+        // Only one client reports lease faults: that of IPv4, or that of IPv6 on a machine without IPv4.
         let mut lease_fault = Some(self.fault_slot(FaultSource::Lease));
         if let Some(lease_fault) = lease_fault.take_if(|_| families.has_ipv4()) {
             self.tasks.spawn(LeaseClient {
@@ -257,7 +258,7 @@ impl Wiring {
         }
     }
 
-    /// Starts the tasks that apply the configuration. Returns the way to configure a root before its init starts.
+    /// Starts the tasks that apply the configuration. Returns the channel for roots to configure before their init starts.
     fn start_system(
         &mut self,
         configured: Writer<Configured>,
