@@ -375,11 +375,13 @@ impl Session {
 /// Waits for something to send; `None` when everything is sent and the session must end.
 async fn next_batch(link: &Link) -> Result<Option<Vec<u8>>, FrameError> {
     loop {
+        // Read before the outbox: the driver queues its last frames, and then sets this.
+        let is_finishing = link.finishing.load(Ordering::Acquire);
         let batch = link.take()?;
         if !batch.is_empty() {
             return Ok(Some(batch));
         }
-        if link.finishing.load(Ordering::Acquire) {
+        if is_finishing {
             return Ok(None);
         }
         link.wake.notified().await;

@@ -75,7 +75,11 @@ pub(super) enum Input {
     Shutdown,
     DialFailed(Ipv4Addr),
     DialledItself(Ipv4Addr),
-    Connected { end: End, remote: usize, dialled: bool },
+    Connected {
+        end: End,
+        remote: usize,
+        dialled: bool,
+    },
     Message(End, Message),
     Closed(End),
 }
