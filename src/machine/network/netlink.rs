@@ -73,7 +73,7 @@ impl NetlinkError {
 
     /// Whether interfaces have changed while the kernel listed them.
     pub fn is_interrupted(&self) -> bool {
-        matches!(self, Self::Socket(error) if error.kind() == io::ErrorKind::Interrupted)
+        matches!(self, Self::Refused { source, .. } if source.kind() == io::ErrorKind::Interrupted)
     }
 
     /// Whether the process lacks `CAP_NET_ADMIN`.
@@ -437,8 +437,11 @@ where
 ///
 /// The caller decodes what it needs: a library would refuse a whole interface for one attribute of a newer kernel.
 pub(super) fn dump(message: RouteNetlinkMessage, mut take: impl FnMut(&[u8])) -> Result<(), NetlinkError> {
-    pxe::netlink::dump(NETLINK_ROUTE, &encode(message, NLM_F_DUMP)?, &mut take)
-        .map_err(|source| NetlinkError::Refused { what: "list the network's settings", source })
+    pxe::netlink::dump(NETLINK_ROUTE, &encode(message, NLM_F_DUMP)?, &mut take).map_err(failed_dump)
+}
+
+fn failed_dump(source: io::Error) -> NetlinkError {
+    NetlinkError::Refused { what: "list the network's settings", source }
 }
 
 /// Sends a request, and returns the socket that gets the answer.
@@ -478,6 +481,12 @@ mod tests {
     fn run(host: &Host, program: impl AsRef<OsStr>, args: &[&str]) {
         let output = host.command(program).args(args).output().unwrap();
         assert!(output.status.success(), "{args:?}: {}", String::from_utf8_lossy(&output.stderr));
+    }
+
+    #[test]
+    fn a_list_that_changes_while_it_is_read_counts_as_interrupted() {
+        assert!(failed_dump(io::ErrorKind::Interrupted.into()).is_interrupted());
+        assert!(!failed_dump(Errno::EPERM.into()).is_interrupted());
     }
 
     #[test]
