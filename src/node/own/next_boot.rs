@@ -25,7 +25,7 @@ use model::foreign::{self, once};
 use model::identity::KeepIdentity;
 use model::kernel_cmdline::installed::is_of_loader;
 use model::kernel_cmdline::sealed::{self, NotEnrolled};
-use model::kernel_cmdline::words;
+use model::kernel_cmdline::{Parsed, words};
 use model::secure_boot::{self, SIGNED_KERNEL};
 use pxe::dhcp::host::ClientLease;
 use serde::{Deserialize, Serialize};
@@ -367,17 +367,11 @@ async fn disk_arguments(slots: Slots, id: ObjectId) -> anyhow::Result<String> {
 
 /// Checks that the fabric has booted the machine with the kernel command line `booted`, and that it can get another root.
 fn check_booted(booted: &str, has_slots: bool) -> anyhow::Result<()> {
-    let words: Vec<_> = words(booted).collect();
-    let keys: Vec<_> = words.iter().filter_map(|word| fabric_key(word)).collect();
     ensure!(
-        !keys.is_empty(),
+        words(booted).any(|word| fabric_key(word).is_some()),
         "this machine was not booted by the fabric (no bootfabric.* on its kernel command line)"
     );
-    let on_disk = words.iter().any(|word| {
-        let value = word.split_once('=').map_or("", |(_, value)| value);
-        matches!(fabric_key(word).as_deref(), Some("root" | "ramdisk-type"))
-            && (value == "disk" || value.starts_with("disk:"))
-    });
+    let on_disk = Parsed::read(booted).line.disk.root.is_some();
     ensure!(
         !on_disk || has_slots,
         "its disk has room for only one version: replace its root with bootfabric.disk-wipe=yes \
@@ -451,5 +445,6 @@ mod tests {
             assert!(check_booted(root, true).is_ok(), "{root}");
         }
         assert_eq!(why("bootfabric.root=zram bootfabric.disk=/dev/vda"), None);
+        assert_eq!(why("bootfabric.root=disk bootfabric.root=overlay"), None, "the last value wins");
     }
 }

@@ -3,8 +3,8 @@
 //! An inventory is too large for a record and rarely needed, so it is not replicated. The node that wants one requests
 //! it from the machine, whether that is its peer or not. An operator's node remembers the answers.
 
-pub(crate) mod local;
 pub(crate) mod cache;
+pub(crate) mod local;
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -19,8 +19,8 @@ use pxe::http::target::field;
 use serde::{Deserialize, Serialize};
 use tokio::sync::Semaphore;
 
-use self::local::Local;
 use self::cache::HardwareCache;
+use self::local::Local;
 use super::ask::get;
 use crate::serve::route::HARDWARE;
 
