@@ -234,13 +234,13 @@ impl<R: Read> TarReader<R> {
                 ));
             }
         };
-        let path = inside(&raw).ok_or_else(|| TarError::Outside { member: name.clone() })?;
+        let path = inside(&raw).ok_or_else(|| not_a_path(&raw, name.clone()))?;
         let link = extended.link.take();
         let mut link = link.unwrap_or_else(|| header.link_name_bytes().unwrap_or_default().into_owned());
         match kind {
             Kind::HardLink => {
-                link = inside(&link).ok_or_else(|| TarError::Outside {
-                    member: format!("{name} -> {}", String::from_utf8_lossy(&link)),
+                link = inside(&link).ok_or_else(|| {
+                    not_a_path(&link, format!("{name} -> {}", String::from_utf8_lossy(&link)))
                 })?;
             }
             Kind::Symlink => {}
@@ -403,7 +403,19 @@ pub(crate) fn inside(name: &[u8]) -> Option<Vec<u8>> {
             _ => parts.push(part),
         }
     }
-    (name.len() <= MAX_NAME && !name.contains(&0)).then(|| parts.join(&b'/'))
+    is_valid_name(name).then(|| parts.join(&b'/'))
+}
+
+fn is_valid_name(name: &[u8]) -> bool {
+    name.len() <= MAX_NAME && !name.contains(&0)
+}
+
+/// Returns the error for a `member` with a `name` that [`inside`] refuses.
+fn not_a_path(name: &[u8], member: String) -> TarError {
+    if is_valid_name(name) {
+        return TarError::Outside { member };
+    }
+    TarError::Refused { member, why: format!("has a name of more than {MAX_NAME} bytes, or with a NUL byte") }
 }
 
 #[cfg(test)]

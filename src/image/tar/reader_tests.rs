@@ -103,6 +103,12 @@ fn members_that_escape_the_root_are_refused_by_name() {
     assert_matches!(all(&member(&long, b"")), Err(TarError::Outside { .. }));
 }
 
+#[test]
+fn a_name_that_is_too_long_is_not_said_to_leave_the_root() {
+    let error = error(&member(&[b'x'; MAX_NAME + 1], b""));
+    assert!(error.ends_with("has a name of more than 4096 bytes, or with a NUL byte"), "{error}");
+}
+
 /// Writes `size` into the header that `bytes` begin with, and the right checksum.
 fn with_size(mut bytes: Vec<u8>, size: usize) -> Vec<u8> {
     bytes[124..136].copy_from_slice(format!("{size:011o}\0").as_bytes());
