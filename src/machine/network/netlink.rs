@@ -73,7 +73,7 @@ impl NetlinkError {
 
     /// Whether interfaces have changed while the kernel listed them.
     pub fn is_interrupted(&self) -> bool {
-        matches!(self, Self::Refused { source, .. } if source.kind() == io::ErrorKind::Interrupted)
+        matches!(self, Self::Socket(source) | Self::Refused { source, .. } if source.kind() == io::ErrorKind::Interrupted)
     }
 
     /// Whether the process lacks `CAP_NET_ADMIN`.
@@ -486,6 +486,7 @@ mod tests {
     #[test]
     fn a_list_that_changes_while_it_is_read_counts_as_interrupted() {
         assert!(failed_dump(io::ErrorKind::Interrupted.into()).is_interrupted());
+        assert!(NetlinkError::Socket(io::ErrorKind::Interrupted.into()).is_interrupted());
         assert!(!failed_dump(Errno::EPERM.into()).is_interrupted());
     }
 
