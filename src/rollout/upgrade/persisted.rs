@@ -14,7 +14,7 @@ pub enum Trouble {
     DrainFailed,
     /// The resume command fails.
     ResumeFails,
-    /// The machine has its turn, and waits because of a [`LastCopy`].
+    /// The machine has its turn, and waits because of a [`LastCopy`](super::LastCopy).
     LastCopy,
     /// The machine's node restarts again and again during the drain.
     KeepsRestarting,
@@ -73,7 +73,7 @@ impl PersistedState {
         }
     }
 
-    /// Whether the machine has its turn, and waits because of a [`LastCopy`].
+    /// Whether the machine has its turn, and waits because of a [`LastCopy`](super::LastCopy).
     #[must_use]
     pub fn waits_for_copy(&self) -> bool {
         self.step.state == State::Staged && self.trouble == Some(Trouble::LastCopy)
