@@ -8,7 +8,7 @@ use fastrand::Rng;
 use rollout::ALL;
 use rollout::operator::RolloutChange;
 
-use crate::files::{Dhcp, Files, GROUPS, Init, Loader, MACHINES, RENAMED, REPLACED};
+use crate::files::{Dhcp, Files, GROUPS, Init, Loader, MACHINES, RENAMED, REPLACED, SPARE};
 use crate::steps::{ANN, CI, CONFIG, Command, Link, Step};
 use crate::table::Table;
 use crate::world::World;
@@ -120,6 +120,32 @@ impl Draw<'_> {
             42..=45 => self.waves_apart(who),
             _ => vec![self.run(who, Self::command)],
         }
+    }
+
+    /// Draws an episode around `config replace`. The old hardware is usually off, and the new one may run already.
+    pub fn replace_episode(&mut self) -> Vec<Step> {
+        let who = pick(self.rng, &[0, 1]);
+        let run = |command| Step::Run(who, command, &[]);
+        let is_private = self.beginning.is_private;
+        let old = self.holder_of(REPLACED);
+        let new = if old == SPARE { REPLACED } else { SPARE };
+        let mut steps = Vec::new();
+        if self.rng.u8(..8) != 0 {
+            steps.push(Step::Fail(old));
+        }
+        if is_private && self.rng.bool() {
+            steps.push(run(Command::Admit(old)));
+        }
+        if self.rng.bool() {
+            steps.extend(is_private.then(|| run(Command::Admit(new))));
+            steps.push(Step::Boot(new));
+        }
+        let replace = Step::Run(who, Command::Replace(new), pick(self.rng, &[Harm::ALL, &[], &[]]));
+        steps.extend([replace.clone(), Step::Boot(new), Step::Wait(1)]);
+        if self.rng.u8(..4) == 0 {
+            steps.push(replace);
+        }
+        steps
     }
 
     /// Other files are set, something follows by itself, and the earlier files return.

@@ -157,6 +157,15 @@ impl Files {
         self.machines.insert(new);
     }
 
+    /// Returns these files with the hardware `new` in place of the one that has its name.
+    pub fn with_hardware(&self, new: &str) -> Self {
+        let mut files = self.clone();
+        if self.successor_of(new).is_some() {
+            files.swap_hardware();
+        }
+        files
+    }
+
     /// Whether `machine` is in the group `scope`, or has that name.
     pub fn covers(&self, scope: &str, machine: &str) -> bool {
         let is_member = self.groups.contains(scope) && machine.starts_with(scope);

@@ -13,7 +13,7 @@ use model::kernel_cmdline::value::default_name;
 use model::settings::DHCP_STOP;
 use rollout::{Action, Kind, Rollout};
 
-use crate::files::{Dhcp, Files, IMAGE, Init, Loader, mac};
+use crate::files::{Dhcp, Files, IMAGE, Init, Loader, REPLACED, SPARE, mac};
 use crate::table::{Shared, Table};
 
 /// Why a machine would not start.
@@ -104,7 +104,7 @@ pub fn ask(shared: &Shared, table: &Table, machine: &str, reads: Option<ObjectId
         }
     } else {
         if files.admits_listed && files.lists(machine) && !is_revoked(table, machine) {
-            answer.key = shared.listed_key(table, machine);
+            answer.key = shared.listed_key(table, files.name_of(machine));
         }
         if answer.key.is_none() && own_key(table, machine).is_none() {
             answer.faults.insert(Fault::NotAdmitted);
@@ -150,7 +150,20 @@ impl Network {
 
 /// Returns the key that an operator has admitted for `machine`. The model's machines keep such a key.
 pub fn own_key(table: &Table, machine: &str) -> Option<NodeId> {
-    table.heads().get(&Head::member(machine))?.head.target.map(NodeId)
+    if machine == REPLACED && member_name(table, SPARE) == REPLACED {
+        return None;
+    }
+    table.heads().get(&Head::member(member_name(table, machine)))?.head.target.map(NodeId)
+}
+
+/// Returns the keys that an operator and the list have admitted for `machine`.
+pub fn keys(shared: &Shared, table: &Table, machine: &str) -> impl Iterator<Item = NodeId> {
+    own_key(table, machine).into_iter().chain(ask(shared, table, machine, None).key)
+}
+
+/// Returns the name under which operators admit and revoke the hardware `machine`.
+pub fn member_name<'a>(table: &Table, machine: &'a str) -> &'a str {
+    if machine == SPARE && table.files.lists(SPARE) && !members_vouch(table) { REPLACED } else { machine }
 }
 
 pub fn members_vouch(table: &Table) -> bool {
@@ -165,7 +178,7 @@ pub fn gets_voucher(table: &Table, machine: &str) -> bool {
 }
 
 pub fn is_revoked(table: &Table, machine: &str) -> bool {
-    table.heads().is_withdrawn(&Head::member(machine))
+    table.heads().is_withdrawn(&Head::member(member_name(table, machine)))
 }
 
 /// Applies the table "Which version machines boot". An order is for one boot, so the rows below it count too.

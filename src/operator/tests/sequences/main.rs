@@ -58,6 +58,7 @@ static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
 const SITUATIONS: &[&str] = &[
     "boot cancel",
     "boot once",
+    "config replace",
     "config set",
     "config set --waves",
     "config undo",
@@ -93,6 +94,7 @@ const SITUATIONS: &[&str] = &[
     "a job repeats what was undone",
     "a machine is replaced before its turn",
     "a marked machine is renamed",
+    "a member is replaced",
     "a policy allows a configuration",
     "a policy allows a rollout",
     "a policy allows switching",
@@ -100,6 +102,7 @@ const SITUATIONS: &[&str] = &[
     "a pool becomes too small",
     "a reboot into nothing is refused",
     "a rule removes a version",
+    "a running member gets the name of another",
     "a version stays for a booting machine",
     "one machine is dropped",
     "status reports a machine",

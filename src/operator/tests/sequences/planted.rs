@@ -29,6 +29,7 @@ pub enum Planted {
     BackWithoutPlan,
     BackMeansAll,
     RenamesWithoutMark,
+    ReplacesOnlyFiles,
     FinishesWavesAsOldProgram,
     SettlesWithoutPlan,
     KeepsOtherChange,
@@ -81,6 +82,9 @@ pub fn run(terminal: &Terminal<'_>, command: &Command, allowed: &[Harm]) -> anyh
     }
     if let (Some(Planted::KeepsOtherChange), Command::Settle { keeps_lost }) = (terminal.planted, command) {
         return terminal.run_faithfully(&Command::Settle { keeps_lost: !keeps_lost }, allowed);
+    }
+    if let (Some(Planted::ReplacesOnlyFiles), Command::Replace(new)) = (terminal.planted, command) {
+        return terminal.run_faithfully(&Command::Set(terminal.table.files.with_hardware(new)), allowed);
     }
     let done = terminal.run_faithfully(command, allowed)?;
     match (terminal.planted, command, &done.outcome) {
@@ -182,7 +186,7 @@ fn finds_commands_that_overlook_marks() {
 
 #[test]
 fn finds_a_rule_that_removes_the_versions_that_machines_run() {
-    assert_found_from(31, Planted::OverlooksVersions, Rule::UsedVersionsStay, 3);
+    assert_found_from(66, Planted::OverlooksVersions, Rule::UsedVersionsStay, 3);
 }
 
 #[test]
@@ -203,7 +207,7 @@ fn finds_a_way_back_that_is_signed_without_a_plan() {
 
 #[test]
 fn finds_a_settled_conflict_that_leaves_memberships_behind() {
-    assert_found_from(7, Planted::SettlesWithoutPlan, Rule::SettlingRepairsList, 5);
+    assert_found_from(94, Planted::SettlesWithoutPlan, Rule::SettlingRepairsList, 5);
 }
 
 #[test]
@@ -231,7 +235,7 @@ fn finds_a_status_that_reports_no_machine_during_a_conflict() {
 /// The exemption for machines that are admitted by hand must not hide other faults.
 #[test]
 fn finds_a_status_that_reports_no_machine_without_a_list() {
-    assert_found_from(956, Planted::StatusNeedsList, Rule::StatusReports, 4);
+    assert_found_from(2331, Planted::StatusNeedsList, Rule::StatusReports, 4);
 }
 
 #[test]
@@ -253,6 +257,11 @@ fn finds_a_rename_that_drops_the_mark() {
 #[test]
 fn finds_a_rollout_that_waits_for_replaced_hardware() {
     assert_found(Planted::OverlooksRollouts, Rule::NamesFollowHardware, 3);
+}
+
+#[test]
+fn finds_a_replacement_that_leaves_the_old_hardware_a_member() {
+    assert_found(Planted::ReplacesOnlyFiles, Rule::ReplacementIsComplete, 3);
 }
 
 #[test]

@@ -4,8 +4,8 @@ use anyhow::{Context, ensure};
 use bootfabric_operator::marks::Kind;
 use bootfabric_operator::plan::Harm;
 use bootfabric_operator::request::{
-    AddVersion, BmcPace, Checks, Pace, Power, Reboot, Request, SetConfig, Source, StartRollout, Switch, Turn,
-    UndoConfig, Upgrade, Waves,
+    AddVersion, BmcPace, Checks, Pace, Power, Reboot, ReplaceMachine, Request, SetConfig, Source,
+    StartRollout, Switch, Turn, UndoConfig, Upgrade, Waves,
 };
 use config::configuration::folder::Folder;
 use config::configuration::one_text;
@@ -17,6 +17,7 @@ use rollout::ALL;
 use rollout::operator::{Amount, RolloutChange};
 
 use crate::files::{Files, IMAGE, mac};
+use crate::judge;
 use crate::planted::Planted;
 use crate::steps::{CI, Command};
 use crate::terminal::Terminal;
@@ -33,6 +34,7 @@ pub fn of(terminal: &Terminal<'_>, command: &Command, allowed: &[Harm]) -> anyho
         ensure!(files.successor_of(machine).is_none(), "other hardware has that name");
         Ok(files.name_of(machine).to_owned())
     };
+    let member = |machine| judge::member_name(terminal.table, machine).to_owned();
     let allowed = allowed.to_vec();
     Ok(match command.clone() {
         Command::Set(files) => Request::SetConfig(Box::new(set_config(&files, allowed))),
@@ -46,6 +48,7 @@ pub fn of(terminal: &Terminal<'_>, command: &Command, allowed: &[Harm]) -> anyho
             let to = logged.transpose()?.map(|table| table.settings_id().to_string());
             Request::UndoConfig(UndoConfig { to, checks: Checks::default(), parent: None, allowed })
         }
+        Command::Replace(new) => Request::ReplaceMachine(Box::new(replace_machine(terminal, new, allowed)?)),
         Command::OldFinish => anyhow::bail!("only an old program does that"),
         Command::Build { is_slim } => {
             let release = release(terminal, is_slim);
@@ -119,9 +122,9 @@ pub fn of(terminal: &Terminal<'_>, command: &Command, allowed: &[Harm]) -> anyho
         Command::ResumeDhcp => Request::ResumeDhcp,
         Command::Admit(machine) => {
             let node = NodeId(Hash::of(&terminal.view.moment.nonce.to_le_bytes()));
-            Request::Admit { machine: Some(node.to_string()), name: Some(machine.into()), replace: true }
+            Request::Admit { machine: Some(node.to_string()), name: Some(member(machine)), replace: true }
         }
-        Command::Revoke(machine) => Request::RevokeMember { member: machine.into() },
+        Command::Revoke(machine) => Request::RevokeMember { member: member(machine) },
         Command::Accept(machine) => {
             Request::Admit { machine: Some(mac(machine).to_string()), name: None, replace: false }
         }
@@ -156,6 +159,21 @@ fn set_config(files: &Files, allowed: Vec<Harm>) -> SetConfig {
         allowed,
         waves: None,
     }
+}
+
+/// Returns the request that gives the hardware `new` its name. Fails if the active files lack that name.
+fn replace_machine(terminal: &Terminal<'_>, new: &str, allowed: Vec<Harm>) -> anyhow::Result<ReplaceMachine> {
+    let Terminal { shared, table, view, .. } = *terminal;
+    let files = table.files.with_hardware(new);
+    ensure!(files.lists(new), "no machine has that name");
+    shared.note_files(&files);
+    let is_running = view.machines.iter().any(|machine| machine.is_online && machine.mac == Some(mac(new)));
+    Ok(ReplaceMachine {
+        machine: files.name_of(new).to_owned(),
+        macs: vec![mac(new)],
+        running: judge::keys(shared, table, new).next().filter(|_| is_running),
+        config: set_config(&files, allowed),
+    })
 }
 
 /// Returns a build with the next number as its version.

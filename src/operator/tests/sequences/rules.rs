@@ -45,6 +45,8 @@ pub enum Rule {
     PolicyConfines,
     /// A renamed machine keeps its mark. Replaced hardware leaves no mark and no turn behind.
     NamesFollowHardware,
+    /// Requires that `config replace` makes its files active. Unless members vouch, the old hardware is no member then.
+    ReplacementIsComplete,
     /// Without `--group`, `rollout back` takes no finished rollout back that waves have followed.
     WayBackIsLatest,
     /// A repeated CI job does not deploy what a person has just undone.

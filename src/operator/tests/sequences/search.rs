@@ -12,7 +12,7 @@ use fastrand::Rng;
 
 use crate::draw::{Beginning, Draw};
 use crate::planted::Planted;
-use crate::rules::{Reached, Rule, Violation};
+use crate::rules::{Reached, Rule, RuleResult, Violation};
 use crate::steps::{CI, Command, Step};
 use crate::table::Shared;
 use crate::world::World;
@@ -24,7 +24,7 @@ const SEQUENCES_PER_REPORT: u64 = 5000;
 
 pub struct Search {
     pub seeds: Range<u64>,
-    /// A sequence ends with the episode that reaches this many steps.
+    /// A sequence ends with the episode that reaches this many steps. Some go on with `config replace`.
     pub steps: usize,
     /// A fault, and the rule that must find it. Then no other rule counts.
     pub planted: Option<(Planted, Rule)>,
@@ -128,9 +128,18 @@ impl Worlds {
         let mut steps = Vec::new();
         let mut play = || {
             while steps.len() < length {
-                for step in (Draw { rng: &mut rng, world: &world, beginning }).episode() {
-                    steps.push(step.clone());
-                    world.step(&step)?;
+                let episode = Draw { rng: &mut rng, world: &world, beginning }.episode();
+                take(&mut world, episode, &mut steps)?;
+            }
+            // This comes after a trial of the end, so each seed still finds what it would find without it.
+            if rng.u8(..if beginning.is_private { 2 } else { 8 }) == 0 {
+                world.clone().end()?;
+                let replacement = Draw { rng: &mut rng, world: &world, beginning }.replace_episode();
+                take(&mut world, replacement, &mut steps)?;
+                // The judge cannot follow a member whose hardware changes by `config set` or `config undo`.
+                if !beginning.is_private {
+                    let sequel = Draw { rng: &mut rng, world: &world, beginning }.episode();
+                    take(&mut world, sequel, &mut steps)?;
                 }
             }
             world.end()
@@ -175,6 +184,15 @@ impl Worlds {
             }
         }
     }
+}
+
+/// Carries out the steps of `episode` until one breaks a rule, and adds them to those `taken`.
+fn take(world: &mut World, episode: Vec<Step>, taken: &mut Vec<Step>) -> RuleResult {
+    for step in episode {
+        taken.push(step.clone());
+        world.step(&step)?;
+    }
+    Ok(())
 }
 
 /// Returns the sequences that lack some of the `steps`, or have a simpler one.

@@ -7,7 +7,7 @@ use bootfabric_operator::plan::Harm;
 use fabric::id::NodeId;
 use rollout::operator::RolloutChange;
 
-use crate::files::{Files, IMAGE};
+use crate::files::{Files, IMAGE, REPLACED};
 
 /// The computers that have a key.
 pub const OPERATORS: [&str; 3] = ["ann", "bob", "ci"];
@@ -52,6 +52,8 @@ pub enum Command {
     Waves(Files),
     /// `config undo`, alone or with the configuration at this place of `config log`.
     Undo(Option<usize>),
+    /// Gives the name of [`REPLACED`](crate::files::REPLACED) to this hardware, in a copy of the active files.
+    Replace(&'static str),
     /// `rollout finish` of waves by a program that does not know them.
     OldFinish,
     Build {
@@ -102,7 +104,7 @@ pub enum Command {
     Accept(&'static str),
     /// `member revoke` with that address.
     Withdraw(&'static str),
-    /// What follows `member revoke` by itself.
+    /// What follows `member revoke` and `config replace` by itself.
     RecordRevoked(Vec<NodeId>),
     /// Keeps one side of the first conflict.
     Settle {
@@ -116,6 +118,7 @@ impl Command {
             Self::Set(_) => "config set",
             Self::Waves(_) => "config set --waves",
             Self::Undo(_) => "config undo",
+            Self::Replace(_) => "config replace",
             Self::OldFinish => "rollout finish --group @config <by an old program>",
             Self::Build { .. } => "image build",
             Self::Retire => "(the rule of image keep)",
@@ -170,6 +173,7 @@ impl fmt::Display for Command {
         f.write_str(self.name())?;
         match self {
             Self::Set(files) | Self::Waves(files) => write!(f, " <{files}>"),
+            Self::Replace(new) => write!(f, " {REPLACED} <the addresses of {new}>"),
             Self::Build { is_slim } => f.write_str(option(is_slim, " <without /opt/init>")),
             Self::Keep(count) => write!(f, " {count}"),
             Self::Release { version, for_all } => {

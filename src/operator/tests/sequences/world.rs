@@ -288,6 +288,9 @@ impl World {
             Outcome::Ordered(ordered) => Command::Leave(ordered.machines),
             Outcome::Cancelled(machines) => Command::Rejoin(machines),
             Outcome::Revoked(revoked) => Command::RecordRevoked(revoked.nodes),
+            Outcome::Replaced(replacement) if !replacement.displaced.is_empty() => {
+                Command::RecordRevoked(replacement.displaced)
+            }
             _ => return Ok(true),
         };
         self.run(who, &follow_up, &[])?;

@@ -1,4 +1,4 @@
-//! The rule for files that rename a machine, or give its name to other hardware.
+//! The rules for files that rename a machine, or give its name to other hardware.
 
 use bootfabric_operator::marks::Kind;
 use bootfabric_operator::view::ClusterView;
@@ -8,6 +8,7 @@ use super::signing::Signing;
 use super::{Reached, Rule, RuleResult};
 use crate::files::mac;
 use crate::hosts::Host;
+use crate::judge;
 use crate::steps::Command;
 use crate::table::Table;
 
@@ -16,6 +17,9 @@ pub fn check(signing: &Signing<'_>, after: &Table, reached: &mut Reached) -> Rul
     // The other side of a conflict has signed its own marks and rollouts.
     if matches!(signing.command, Command::Settle { .. }) {
         return Ok(());
+    }
+    if let Command::Replace(new) = signing.command {
+        check_complete(signing, new, after, reached)?;
     }
     let old = &signing.before.files;
     for host in signing.hosts.iter().filter(|host| old.lists(host.name)) {
@@ -26,6 +30,27 @@ pub fn check(signing: &Signing<'_>, after: &Table, reached: &mut Reached) -> Rul
             let successor = signing.hosts.iter().find(|other| other.name == successor).unwrap();
             check_replaced(signing, [host, successor], after, reached)?;
         }
+    }
+    Ok(())
+}
+
+/// Checks that `config replace` has listed the hardware `new`, and has left the old one no key that members accept.
+fn check_complete(signing: &Signing<'_>, new: &str, after: &Table, reached: &mut Reached) -> RuleResult {
+    let Signing { shared, before, hosts, .. } = *signing;
+    let is_active = after.files == before.files.with_hardware(new);
+    Rule::ReplacementIsComplete.require(is_active, || format!("<{}> is active", after.files))?;
+    if judge::members_vouch(before) {
+        return Ok(());
+    }
+    let old = hosts.iter().find(|host| after.files.successor_of(host.name) == Some(new)).unwrap();
+    for key in judge::keys(shared, before, old.name).chain(old.key).filter(|key| before.heads().admits(*key))
+    {
+        reached.insert("a member is replaced");
+        Rule::ReplacementIsComplete
+            .require(!after.heads().admits(key), || format!("the old {} is still a member", old.name))?;
+    }
+    if hosts.iter().any(|host| host.name == new && signing.is_online(host)) && !before.files.lists(new) {
+        reached.insert("a running member gets the name of another");
     }
     Ok(())
 }

@@ -82,6 +82,7 @@ impl Memory {
             Command::Release { .. }
             | Command::Remove(_)
             | Command::Waves(_)
+            | Command::Replace(_)
             | Command::Start { .. }
             | Command::Back(_)
             | Command::Change(..)
