@@ -440,7 +440,9 @@ mod tests {
     fn only_machines_that_the_fabric_booted_into_ram_or_a_slot_can_kexec() {
         let why = |line: &str| check_booted(line, false).err().map(|error| error.to_string());
         assert!(why("BOOT_IMAGE=/vmlinuz root=/dev/sda1").unwrap().contains("not booted by the fabric"));
-        for root in ["bootfabric.root=disk", "bootfabric.ramdisk_type=disk:12"] {
+        for root in
+            ["bootfabric.root=disk", "bootfabric.ramdisk_type=disk:0f8fad5b-d9cb-469f-a165-70867728950e"]
+        {
             assert!(why(root).unwrap().contains("bootfabric node reboot"), "{root}");
             assert!(check_booted(root, true).is_ok(), "{root}");
         }
