@@ -104,7 +104,8 @@ pub(super) fn check_vouchers(view: &View<'_>, plan: &Plan) -> anyhow::Result<()>
         && older_than(VOUCHER_EDITION, view, view.choices().ok()).is_some();
     ensure!(
         was_so,
-        "nothing was changed, because members vouch for machines, and {old} cannot join that way: run `bootfabric upgrade`"
+        "nothing was changed, because members vouch for machines, and {old} cannot join that way: run `bootfabric upgrade`. \
+         Once that has closed the fabric, there is no way back to the old program"
     );
     Ok(())
 }

@@ -294,7 +294,10 @@ fn each_kind_of_change_is_undone_only_if_it_is_at_fault_and_until_it_changes() -
 fn an_upgrade_continues_the_trial_and_the_refusal_of_the_last_release() -> anyhow::Result<()> {
     let old = last_release()?;
     let Some(link) = Link::new("old-trial")? else { return Ok(()) };
-    let operator = link.operator_with_parts("")?;
+    let operator = link.operator("operator")?;
+    // Nodes of the last release cannot join a fabric that this program creates by default.
+    operator.using(&old).done("init")?;
+    operator.make_parts()?;
     operator.done(&format!("image build --name test --version 1 {PARTS}"))?;
     let _origin = operator.up(&link, "origin", 1)?;
     let mut machines = Vec::new();

@@ -262,6 +262,7 @@ fn is_closed_and_boots_unattended(site: &mut Site, program: &Path) -> anyhow::Re
         assert!(format!("{refusal:#}").contains("403"), "{refusal:#}");
     }
     assert!(site.home.tell("rollout back --group @reboot").is_err(), "{}", site.home.last_output);
+    assert!(site.home.last_output.contains("no way back to the old program"), "{}", site.home.last_output);
     site.home.stop()?;
     site.power_off(&["m1"])?;
     site.machine("m1").next_program = Some(program.to_owned());
