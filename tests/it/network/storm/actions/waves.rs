@@ -1,4 +1,4 @@
-//! A change of the configuration in waves, sometimes a harmful one, and beside a node of the last release.
+//! A change of the configuration in waves, sometimes a harmful one, and in a private fabric beside a node of the last release.
 //!
 //! Sick machines may keep the waves from ending, so the operator ends them early, in one of three ways.
 
@@ -19,12 +19,12 @@ pub(super) fn send(world: &mut World) -> anyhow::Result<bool> {
     if !world.site.home.is_here() || !world.cut_off.is_empty() || has_pause {
         return Ok(false);
     }
-    let Some(old) = victim(world, Machine::is_healthy) else { return Ok(false) };
-    world.note(format!("{old} gets the program of the last release"));
-    world.site.machine(&old).next_program = Some(last_release()?);
-    cycle(world, std::slice::from_ref(&old))?;
-    let active = generation(world)?;
-    wait_for(world, &old, active)?;
+    let Some(chosen) = victim(world, Machine::is_healthy) else { return Ok(false) };
+    // The last release knows no vouchers, so it can join only where the operator admits machines.
+    let old = world.site.home.is_private().then_some(chosen);
+    if let Some(old) = &old {
+        boot_last_release(world, old)?;
+    }
 
     let is_harmful = world.dice.one_in(3);
     let healthy = world.workers_that(Machine::is_healthy);
@@ -56,8 +56,17 @@ pub(super) fn send(world: &mut World) -> anyhow::Result<bool> {
     for name in &healthy {
         wait_for(world, name, active)?;
     }
-    cycle(world, &[old])?;
+    if let Some(old) = old {
+        cycle(world, &[old])?;
+    }
     Ok(true)
+}
+
+fn boot_last_release(world: &mut World, name: &str) -> anyhow::Result<()> {
+    world.note(format!("{name} gets the program of the last release"));
+    world.site.machine(name).next_program = Some(last_release()?);
+    cycle(world, &[name.to_owned()])?;
+    wait_for(world, name, generation(world)?)
 }
 
 fn generation(world: &World) -> anyhow::Result<u64> {
