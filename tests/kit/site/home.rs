@@ -88,6 +88,8 @@ pub struct Home {
     pub(super) subnets: String,
     pub(super) network: Network,
     changes: u32,
+    /// The number in a file of all machines. The counter of changes reaches no machine, because no template reads it.
+    pub motd: Option<u32>,
     pub(super) operator: Operator,
     pub(super) stage: FirstStage,
     node: Option<(Host, Process)>,
@@ -122,6 +124,7 @@ impl Home {
             subnets: String::new(),
             network: Network::Ipv4,
             changes: 0,
+            motd: None,
             operator,
             stage,
             node: None,
@@ -251,6 +254,9 @@ impl Home {
         self.changes += 1;
         let mut text = self.http_port.map_or_default(|port| format!("http-port = {port}\n"));
         writeln!(text, "{}all.vars.change = {}", self.subnets, self.changes)?;
+        if let Some(number) = self.motd {
+            writeln!(text, "all.files.'/etc/motd'.text = '{number}'")?;
+        }
         for group in
             self.listed.values().filter_map(|listing| listing.group.as_ref()).collect::<BTreeSet<_>>()
         {

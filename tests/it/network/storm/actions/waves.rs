@@ -33,6 +33,7 @@ pub(super) fn send(world: &mut World) -> anyhow::Result<bool> {
         world.site.home.listed.entry(name.clone()).or_default().is_harmful = true;
     }
     world.note(format!("the operator sends a change in waves; it is harmful: {is_harmful}"));
+    *world.site.home.motd.get_or_insert_default() += 1;
     world.site.home.configure_with("--no-wait --patience 2m --max-down 3")?;
     world.site.home.listed = right;
     let has_begun = wait_for_canary(world, is_harmful).is_ok();
