@@ -27,6 +27,7 @@ use fabric::swarm::{MemberInfo, NewRecord, Record, SwarmHandle};
 use fabric::whole_file;
 use ipnet::Ipv4Net;
 use linux::directory_watch::DirectoryWatch;
+use linux::root_dir::RootDir;
 use machine::system::{self, Root};
 use model::names::is_host_name;
 use pxe::dhcp::ClientKey;
@@ -360,8 +361,10 @@ fn write_first_own(files: &[&str], text: &str) -> anyhow::Result<()> {
             Err(error) if error.kind() == ErrorKind::NotFound => {}
             Err(error) => return Err(error).with_context(|| format!("cannot read {path}")),
         }
-        return whole_file::replace(Path::new(path), text.as_bytes(), 0o644)
-            .with_context(|| format!("cannot write {path}"));
+        whole_file::replace(Path::new(path), text.as_bytes(), 0o644)
+            .with_context(|| format!("cannot write {path}"))?;
+        let root = RootDir::open_labelling(Path::new("/"))?;
+        return root.label(path).with_context(|| format!("cannot give {path} its SELinux label"));
     }
     Ok(())
 }
