@@ -20,7 +20,7 @@ const FIRST: &str = r#"
 strangers = "yes"
 [all]
 timezone = "Etc/UTC"
-users.ann = {uid = 1234, admin = true, ssh-keys = "ssh-ed25519 AAAA ann"}
+users.ann = {uid = 1234, admin = true, ssh-keys = "ssh-ed25519 AAAAC3NzaC1lZDI1NTE5AAAAIKzJbRxiagF+Mud1Vv09zdzDm5BQ5iDVVccmw2AfJJbH ann"}
 groups.sudo = {}
 sysctl."vm.swappiness" = 7
 sysctl."net.ipv4.neigh.default.gc_thresh1" = 100
@@ -138,7 +138,7 @@ pub(super) fn check(bench: &Debian, machine: &MachineNode, server: &Process) -> 
     ensure!(limits == "100\n1024\n2048", "{limits}");
     let places =
         bench.ssh(machine, "sshd -T | grep -i ^authorizedkeysfile; cat /etc/ssh/authorized_keys.d/ann")?;
-    ensure!(places.contains("/etc/ssh/authorized_keys.d/%u") && places.ends_with("AAAA ann"), "{places}");
+    ensure!(places.contains("/etc/ssh/authorized_keys.d/%u") && places.ends_with("JJbH ann"), "{places}");
     bench.log("the system is what the configuration says");
 
     wait_for_lines(bench, &["bootfabric adapt done in".into(), "tool is there".into()])?;

@@ -321,7 +321,7 @@ const SHARED: &str = r#"
 [all]
 timezone = "Europe/Berlin"
 ntp = "10.77.0.3"
-users.ann = {uid = 1234, admin = true, ssh-keys = "ssh-ed25519 AAAA ann"}
+users.ann = {uid = 1234, admin = true, ssh-keys = "ssh-ed25519 AAAAC3NzaC1lZDI1NTE5AAAAIKzJbRxiagF+Mud1Vv09zdzDm5BQ5iDVVccmw2AfJJbH ann"}
 sysctl."vm.swappiness" = 7
 modules.dummy = true
 files."/etc/greeting".template = "greeting"

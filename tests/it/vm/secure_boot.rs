@@ -319,7 +319,7 @@ fn nothing_runs_that_a_hostile_host_offers() -> anyhow::Result<()> {
 
     // Only the hostile host answers DHCP. An honest node remains for the machine to find.
     site.origin.process.kill()?;
-    let _honest = site.cluster.start_host("honest", site.origin.home.clone(), &["--dhcp", "off"])?;
+    let honest = site.cluster.start_host("honest", site.origin.home.clone(), &["--dhcp", "off"])?;
     let host = site.cluster.lab().host_at("hostile", "10.77.3.254/22".parse()?, site.cluster.switch())?;
     let tftp = tempfile::tempdir_in("/tmp")?;
     let mut dnsmasq = host.command("dnsmasq");
@@ -367,6 +367,9 @@ fn nothing_runs_that_a_hostile_host_offers() -> anyhow::Result<()> {
     }
 
     let machine = offer("old", &old)?;
+    // No member has seen it boot, so none vouches for it.
+    let admit = || honest.operate(&["member", "admit", &machine.machine.mac().to_string()]).ok();
+    eventually("the operator admits it", BOOT_DEADLINE, admit)?;
     assert_eq!(checked(&machine, machine.events())?, ("busybox@4".into(), true));
     machine.booted(RootKind::Busybox)?;
     ensure!(
