@@ -100,33 +100,41 @@ struct TakenBack {
 impl TakenBack {
     /// Finds the latest waves if they were taken back, `files` have all their changes, and no later configuration had those.
     ///
-    /// `history` has the active settings and their predecessors, each with its files.
-    fn find<'a>(
+    /// `chain` has the active settings and their predecessors, and `history` their files.
+    fn find(
         planner: &Planner<'_>,
-        history: impl Iterator<Item = (ObjectId, &'a ConfigurationFiles)>,
+        chain: &[(ObjectId, Verified<Settings>)],
+        history: &[ConfigurationFiles],
         files: &ConfigurationFiles,
     ) -> Option<Self> {
         let fabric = planner.view.fabric;
         let key = planner.key().ok()?;
-        let candidate =
-            fabric.last_candidate().filter(|_| fabric.waves().is_some_and(|waves| waves.is_back()))?;
+        let candidate = fabric.last_candidate()?;
         let changed =
             planner.author.access().open(&settings::configuration_files(&fabric.store, &candidate).ok()?);
-        let history: Vec<_> = history.collect();
-        let (later, earlier) =
-            history.split_at(history.iter().position(|(id, _)| Some(*id) == candidate.previous)?);
-        let (_, base) = earlier.first()?;
-        if !repeats(base, &changed, files) || later.iter().any(|(_, since)| repeats(base, &changed, since)) {
+        let age = chain.iter().position(|(id, _)| Some(*id) == candidate.previous)?;
+        let (later, earlier) = history.split_at_checked(age)?;
+        let base = earlier.first()?;
+        if !repeats(base, &changed, files) || later.iter().any(|since| repeats(base, &changed, since)) {
             return None;
         }
-        let head = fabric.heads.get(&waves::head())?;
-        let decision =
-            Reader::new(&fabric.heads, &fabric.store, fabric.trust_root).latest(&head.head.name)?;
-        let is_own = match planner.author.proposer() {
-            Some(proposer) => decision.proposer.as_deref() == Some(proposer),
-            None => head.operator == key.grant().operator(),
+        let log = Reader::new(&fabric.heads, &fabric.store, fabric.trust_root);
+        let (operator, proposer, author) = if fabric.waves()?.is_back() {
+            let head = fabric.heads.get(&waves::head())?;
+            let decision = log.latest(&head.head.name)?;
+            (head.operator, decision.proposer.clone(), decision.parties())
+        } else {
+            // The files from before the waves also end them if they are signed again, as when they pin a removed build.
+            let (id, known) = chain.get(age.checked_sub(1)?).filter(|_| later.last() == Some(base))?;
+            let proposer = log.proposer_of(*id);
+            let author = author(&known.operator_name, proposer.as_deref());
+            (known.operator, proposer, author)
         };
-        Some(Self { generation: candidate.generation, author: decision.parties(), is_own })
+        let is_own = match planner.author.proposer() {
+            Some(own) => proposer.as_deref() == Some(own),
+            None => operator == key.grant().operator(),
+        };
+        Some(Self { generation: candidate.generation, author, is_own })
     }
 }
 
@@ -156,7 +164,7 @@ impl Losses {
         // Files that git has brought up to date differ least from the active configuration, and undo nothing.
         let is_unrelated = copied.is_some() && seen.is_none() && !is_nearest_to_active(&history, files);
         let seen = if is_unrelated { history.len().checked_sub(1) } else { seen };
-        let repeated = TakenBack::find(planner, chain.iter().map(|(id, _)| *id).zip(&history), files);
+        let repeated = TakenBack::find(planner, &chain, &history, files);
         let mut losses = Self { name, is_unrelated, repeated, ..Self::default() };
         let log = Reader::new(&fabric.heads, &fabric.store, fabric.trust_root);
         let proposer = planner.author.proposer();

@@ -151,6 +151,14 @@ fn a_proposers_mark_skips_no_other_hardware_with_the_same_name() {
     }
 }
 
+/// This seed undoes waves while the configuration pins a removed version, so the undo signs the active files again.
+#[test]
+fn waves_that_the_same_files_have_replaced_stay_undone() {
+    if let Err(failure) = (Search { seeds: 705_133..705_134, steps: 6, planted: None }).run() {
+        panic!("{failure}");
+    }
+}
+
 #[test]
 #[ignore = "soak: long sequences reach rare orders of commands, and the end of `config log`"]
 fn soak_after_long_sequences_the_cluster_still_starts() {
