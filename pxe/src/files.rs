@@ -205,17 +205,18 @@ pub trait BootFiles: Send + Sync + 'static {
         false
     }
 
-    /// Whether a browser gets the file `name` only by a `Host` that [`Self::accepts_host`].
+    /// Whether a browser's request for the file `name` must pass [`Self::accepts_host`], against DNS rebinding.
     fn checks_host(&self, _name: &str) -> bool {
         false
     }
 
-    /// Whether no other site can control the name in this `Host` field.
+    /// Whether this `Host` field is safe from DNS rebinding: no other site can control the name in it.
     fn accepts_host(&self, _host: &str) -> bool {
         true
     }
 
-    /// Answers a request for a page. It has one of few places meanwhile, so it must end by itself. It may be dropped.
+    /// Answers a browser's request for a page.
+    /// Only a few such requests run at once, so the future must end by itself. The server may drop the future.
     async fn page(&self, _request: &PageRequest) -> Page {
         Page::error(Status::NotFound, "no such page is served here")
     }

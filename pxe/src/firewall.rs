@@ -2,8 +2,8 @@
 //!
 //! A packet to the computer's own address arrives on `lo`, which every firewall accepts. But Linux loops a multicast
 //! packet back on the interface that sends it, and does not transmit one whose TTL is 0 (`ip_mc_output`). A raw socket
-//! may give such a packet any addresses (raw(7)). So the firewall judges it as a machine's packet, whichever program
-//! has set the rules, and the same socket receives it only if it has passed.
+//! may give such a packet any addresses (raw(7)). So the firewall treats this *probe* like a packet from a booting machine,
+//! whichever program has set the rules. The sending socket receives the probe only if the firewall has accepted it.
 //!
 //! TCP discards a looped segment. A UDP probe is empty, and the boot services ignore that. A probe reaches the link
 //! only if a rule reroutes outgoing packets, as one that sets a mark does. No router forwards it.

@@ -4,7 +4,8 @@
 //! A request passes through `server.rs` (accept), `connection.rs` (read, answer), [`head`] (parse),
 //! [`BootFiles::open`](crate::files::BootFiles::open) (find the file or generate the page), [`answer`] (status and
 //! head), `downloads.rs` and `turns.rs` (when it may be sent), `body.rs` and `wire.rs` (send).
-//! `pages.rs` has the places and the pace of [pages for browsers](crate::pages).
+//! `pages.rs` limits the concurrency and the bandwidth of [pages for browsers](crate::pages).
+//! A *head* is the request line or status line with the header fields.
 //!
 //! Statuses that peers distinguish: 403 access denied, 404 no such file, 409 this node does not hold these
 //! bytes (ask another node), 503 this node is at a limit.

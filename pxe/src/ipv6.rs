@@ -59,7 +59,7 @@ impl Prefix {
         Ipv6Addr::from_bits(self.0.to_bits() | u128::from(number.to_bits()))
     }
 
-    /// Returns that address with the length of the prefix, as an interface has it.
+    /// Returns the address of the machine with this `number` with its prefix length, as set on an interface.
     #[must_use]
     pub fn on_link(self, number: Ipv4Addr) -> Ipv6Net {
         Ipv6Net::new_assert(self.address(number), Self::LENGTH)
@@ -121,14 +121,14 @@ pub enum Families {
     /// IPv4 only.
     #[default]
     Ipv4,
-    /// Both. Machines boot over either, and nodes talk over IPv4.
+    /// Dual stack. Machines boot over either family, and nodes talk over IPv4.
     Both(Prefix),
-    /// IPv6 only. The numbers never reach the wire.
+    /// IPv6 only. The machines' IPv4 addresses serve only as their numbers, and carry no traffic.
     Ipv6(Prefix),
 }
 
 impl Families {
-    /// Returns those of a subnet with this `prefix`. Without one it has IPv4 in any case.
+    /// Returns the families of a subnet with this `prefix`. A subnet without a prefix always has IPv4.
     #[must_use]
     pub fn new(prefix: Option<Prefix>, has_ipv4: bool) -> Self {
         match prefix {
@@ -159,7 +159,7 @@ impl Families {
         self.prefix().map(|prefix| prefix.address(number))
     }
 
-    /// Returns the address at which nodes and other programs reach that machine.
+    /// Returns the address at which nodes and other programs reach the machine with this `number`.
     #[must_use]
     pub fn main(self, number: Ipv4Addr) -> IpAddr {
         match self {
@@ -168,13 +168,13 @@ impl Families {
         }
     }
 
-    /// Returns all its addresses, the [main](Self::main) one first.
+    /// Returns all addresses of the machine with this `number`, the [main](Self::main) one first.
     #[must_use]
     pub fn addresses(self, number: Ipv4Addr) -> Vec<IpAddr> {
         self.on_link(number.into()).iter().map(IpNet::addr).collect()
     }
 
-    /// Returns the same with their prefix lengths, as an interface has them.
+    /// Returns all addresses of the machine with this `number` with their prefix lengths, as set on an interface.
     #[must_use]
     pub fn on_link(self, number: Ipv4Net) -> Vec<IpNet> {
         let ipv4 = self.has_ipv4().then_some(IpNet::V4(number));
@@ -205,9 +205,10 @@ pub fn number_in(address: IpAddr) -> Ipv4Addr {
     }
 }
 
-/// Returns the address that a client's slots are counted for.
+/// Returns the address under which a client counts towards the per-client limits.
 ///
-/// One host can use any address of its /64. So those count as one, except for the addresses that contain a number.
+/// One host can use any address of its /64, so a whole /64 counts as one client. Addresses of the form prefix plus number,
+/// which the fabric gives to machines, count separately.
 /// The crate `fabric` has the same rule for peers.
 pub(crate) fn counted_as(client: IpAddr) -> IpAddr {
     match client {

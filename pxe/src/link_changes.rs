@@ -15,8 +15,9 @@ use tokio::io::unix::AsyncFd;
 /// Bytes of a notification up to the flags of its interface. The rest is discarded.
 const HEAD: usize = 28;
 
-/// Passes changes of interfaces, and what takes a setting away. Each router advertisement renews an address, and a
-/// routing daemon adds and removes routes all day. Classic BPF reads big-endian numbers.
+/// A socket filter that passes changes of interfaces, deleted addresses and rules, and deleted or replaced routes.
+/// The rest is too frequent: each router advertisement renews an address, and a routing daemon adds and removes routes
+/// all day. Classic BPF reads big-endian numbers.
 const LOSSES: &[SockFilter] = &[
     // `nlmsg_type`
     op(libc::BPF_LD | libc::BPF_H | libc::BPF_ABS, 0, 0, 4),
@@ -35,7 +36,7 @@ const LOSSES: &[SockFilter] = &[
     op(libc::BPF_RET | libc::BPF_K, 0, 0, u32::MAX),
     op(libc::BPF_RET | libc::BPF_K, 0, 0, 0),
 ];
-/// Passes all but the routes of routing daemons, which add and remove them all day.
+/// A socket filter that passes all but the routes of routing daemons, which add and remove routes all day.
 const WITHOUT_DAEMONS: &[SockFilter] = &[
     // `nlmsg_type`
     op(libc::BPF_LD | libc::BPF_H | libc::BPF_ABS, 0, 0, 4),

@@ -10,7 +10,7 @@ use netlink_packet_core::{NLM_F_DUMP, NLM_F_DUMP_INTR, NLM_F_REQUEST, NetlinkBuf
 use netlink_sys::{Socket, SocketAddr};
 use nix::libc;
 
-/// How often the kernel is asked. It may leave out an address while another program adds one, and says so.
+/// Attempts to list the addresses. The kernel may skip one while another program adds one, and then flags the dump.
 const ATTEMPTS: u32 = 10;
 /// Bytes of `nlmsghdr`.
 const HEADER: usize = 16;
@@ -24,7 +24,7 @@ pub struct Address {
     pub index: u32,
     /// The address with its prefix length.
     pub address: IpNet,
-    /// Whether the kernel still tests it.
+    /// Whether duplicate address detection is still running for the address.
     pub is_tentative: bool,
 }
 

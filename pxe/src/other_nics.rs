@@ -43,7 +43,7 @@ pub enum OtherNics {
 /// A NIC's name, and the address that is served on it.
 type Place = (String, Ipv4Addr);
 
-/// The further sockets for one port. They follow the NICs and their addresses.
+/// The further sockets for one port. They are opened and closed as the NICs and their addresses change.
 #[derive(Debug, Default)]
 pub(crate) struct NicSockets {
     nics: OtherNics,

@@ -1,7 +1,7 @@
 //! Pages for browsers, which the HTTP service answers beside the boot files.
 //!
-//! Unlike a file, a page sees the site that requests it, chooses its own header fields, and may take its time to answer. Pages
-//! have few places of their own, and yield to firmware: see `http/pages.rs`. TFTP knows no pages.
+//! Unlike a file, a page sees the request's `Host` and `Origin`, chooses its own header fields, and may delay its answer.
+//! Only a few requests for pages run at once, and boot downloads have priority: see `http/pages.rs`. TFTP serves no pages.
 
 use std::net::SocketAddr;
 

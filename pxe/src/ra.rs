@@ -31,7 +31,7 @@ const MANAGED: u8 = 0x80;
 const ON_LINK: u8 = 0x80;
 /// The option with a prefix (RFC 4861 §4.6.2).
 const PREFIX_OPTION: u8 = 3;
-/// Seconds for which firmware takes a node for a router: until it has its loader.
+/// The router lifetime advertised to firmware, in seconds: long enough to download the loader.
 const FIRMWARE_ROUTER: u8 = 30;
 
 /// A router solicitation.
@@ -76,7 +76,7 @@ fn no_router([a, b, c, d, e, f]: [u8; 6]) -> Ipv6Addr {
 pub(crate) enum Purpose {
     /// Ask DHCPv6 for an address. Without this, iPXE never does.
     AskForAddress,
-    /// Take the node for a router, briefly. Without a router, UEFI waits 10 s before it loads a file from its own link.
+    /// Use the node as a router, briefly. Without a router, UEFI waits 10 s before it loads a file from its own link.
     SkipWait,
 }
 

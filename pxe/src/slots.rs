@@ -1,7 +1,7 @@
 //! Decides which client loses a slot when all slots of a service are in use.
 //!
-//! Each service has a limited number of slots. One machine could take all of them and lock the others out, so a
-//! newcomer takes over a slot from the machine that has the most.
+//! Each service has a limited number of *slots*, such as HTTP connections or TFTP transfers. One machine could take all of
+//! them and lock the others out, so a newcomer takes over a slot from the machine that has the most.
 
 use std::cmp::Reverse;
 use std::collections::HashMap;

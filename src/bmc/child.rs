@@ -28,7 +28,7 @@ pub(crate) fn run(mut command: Command, input: &str, timeout: Duration) -> Resul
     command.stdin(Stdio::piped()).stdout(Stdio::piped()).stderr(Stdio::piped());
     let mut child = command.spawn().map_err(local)?;
     if let Some(mut stdin) = child.stdin.take() {
-        // A program that has ended says why in its output.
+        // The write fails if the program has exited already. Its output then gives the reason.
         let _ = stdin.write_all(input.as_bytes());
     }
     let outputs = read(&mut child, Instant::now() + timeout);

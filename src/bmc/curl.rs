@@ -1,6 +1,6 @@
-//! Sends a Redfish request with `curl`, for BMCs whose TLS this program lacks, or whose HTTP hyper refuses.
+//! Sends a Redfish request with `curl`: the fallback for BMCs with outdated TLS, or with responses that hyper rejects.
 //!
-//! curl compares the key after the handshake, before it sends anything.
+//! curl compares the BMC's TLS key with the pinned one after the handshake, before it sends anything.
 
 use std::process::Command;
 use std::time::Duration;

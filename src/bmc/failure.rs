@@ -4,7 +4,7 @@
 
 use std::time::Duration;
 
-/// How the reason for a missing answer begins if the time has run out.
+/// The prefix of the reason in `Failure::NoAnswer` that marks a timeout.
 const TIMEOUT: &str = "--timeout";
 /// Longest text of a BMC or a program that a message repeats, in characters.
 const MAX_QUOTED: usize = 200;
@@ -47,7 +47,7 @@ pub enum Failure {
     /// A file or a program of this computer failed.
     #[error("{0}")]
     Local(String),
-    /// The BMC takes no boot settings while the firmware runs.
+    /// The BMC rejects boot settings while the machine is in its power-on self-test (POST).
     #[error("the BMC refuses a network boot while the firmware starts: use `bootfabric power cycle`")]
     InFirmware,
     /// A cycle failed halfway.
@@ -56,7 +56,7 @@ pub enum Failure {
 }
 
 impl Failure {
-    /// Returns its name in JSON. The names are an interface.
+    /// Returns the failure's name in JSON output. The names are a public interface.
     pub fn kind(&self) -> &'static str {
         match self {
             Self::NoBmc => "no-bmc",
@@ -75,7 +75,7 @@ impl Failure {
         matches!(self, Self::NoAnswer(why) if why.starts_with(TIMEOUT))
     }
 
-    /// Whether it may pass by itself, and another attempt cannot lock the account.
+    /// Whether the failure may be transient, and a retry cannot lock the account.
     pub(crate) fn may_pass(&self) -> bool {
         matches!(self, Self::NoAnswer(_) | Self::Handshake(_) | Self::Refused(_) | Self::InFirmware)
     }

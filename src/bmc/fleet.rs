@@ -102,7 +102,8 @@ impl Fleet {
         })
     }
 
-    /// Returns the key that may get the password. At first use that is the present one, once it is on the disk.
+    /// Returns the fingerprint of the TLS key that the BMC must have before it gets the password.
+    /// If none is configured or pinned, pins the BMC's current key on disk first (trust on first use).
     fn key_of(&self, name: &str, bmc: &Bmc, transport: &mut Transport<'_>) -> Result<String, Failure> {
         if let Some(configured) = &bmc.fingerprint {
             return Ok(configured.clone());
@@ -113,7 +114,7 @@ impl Fleet {
         }
         self.vault.pin(bmc, &transport.present_key()?, false).map_err(Failure::local)?;
         self.pinned.lock().push(name.to_owned());
-        // Another command may have been first.
+        // Read the pin back: a concurrent command may have pinned a key first.
         pinned()?.ok_or(Failure::KeyChanged)
     }
 

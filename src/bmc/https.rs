@@ -15,7 +15,7 @@ use crate::redfish::{Https, Response};
 use crate::tls::Connection;
 use crate::vault::{Password, Vault};
 
-/// The way to one BMC.
+/// The HTTPS client for one BMC. Reuses one connection, or falls back to curl.
 pub(crate) struct Transport<'a> {
     bmc: &'a Bmc,
     timeout: Duration,
@@ -81,7 +81,7 @@ impl<'a> Transport<'a> {
     }
 }
 
-/// The way to one BMC whose key is known.
+/// The HTTPS client for one BMC, with the fingerprint that its key must have and the password.
 pub(crate) struct TrustedBmc<'a> {
     pub(crate) transport: Transport<'a>,
     pub(crate) vault: &'a Vault,

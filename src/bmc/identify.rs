@@ -1,7 +1,7 @@
 //! Chooses the identifier of each machine from what its BMC lists. Has no I/O.
 //!
-//! A reserved address belongs to one NIC, so a MAC address is taken only if that NIC must be the one that boots.
-//! Otherwise the UUID is taken, which the firmware sends on every NIC.
+//! A DHCP reservation by MAC address matches only one NIC, so this module chooses a MAC address only if no other NIC can
+//! boot. Otherwise it chooses the UUID, which the firmware sends on every NIC.
 
 use std::collections::BTreeMap;
 

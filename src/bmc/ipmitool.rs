@@ -14,7 +14,7 @@ use crate::ipmi::{self, Ipmi, Sessions};
 use crate::power::Controller;
 use crate::vault::Password;
 
-/// The way to one BMC.
+/// What `ipmitool` needs to talk to one BMC.
 pub(crate) struct Ipmitool<'a> {
     pub(crate) bmc: &'a Bmc,
     pub(crate) password: &'a Password,
@@ -65,7 +65,7 @@ impl Console {
         options: ConsoleOptions,
     ) -> Result<(Self, ChildStdin, ChildStdout), Failure> {
         let mut bmc = Ipmi { cipher: sessions.bmc.cipher, sessions };
-        // This finds the cipher suite, and has a deadline.
+        // Read the power state first: that finds the cipher suite and, unlike the console, has a timeout.
         bmc.state().map_err(|failure| match failure {
             Failure::NoAnswer(why) if bmc.sessions.bmc.protocol != Protocol::Ipmi => Failure::Refused(format!(
                 "the BMC does not answer IPMI ({why}), which the console needs: enable IPMI over LAN in the BMC"

@@ -6,7 +6,8 @@ use rollout::{Action, State};
 /// Shortest wait for a machine, in seconds: a healthy boot is silent for a while, too.
 const MIN_TIMEOUT: u64 = 60;
 
-/// Whether a machine has the new kernel, and is neither healthy nor rolling back yet. It is out of service then.
+/// Whether a machine is booting or checking the new version, and so is out of service.
+/// Such a machine is neither healthy nor rolling back yet.
 pub fn is_on_trial(machine: &RolloutMachine) -> bool {
     matches!(machine.state, State::Starting | State::Checking) && !machine.skipped
 }
@@ -17,7 +18,7 @@ pub fn hung(
     is_own: fn(&RolloutMachine) -> bool,
 ) -> impl Iterator<Item = &RolloutMachine> {
     let is_paused = status.rollout.action == Action::Hold || status.held_by_member;
-    // If no other machine answers, this computer may be cut off, and its news are old.
+    // If no other machine answers, this computer may be cut off, and `status` may be stale.
     let is_connected = status.machines.len() == 1
         || status.machines.iter().any(|machine| machine.online && !is_own(machine));
     let timeout = u64::from(status.rollout.patience).max(MIN_TIMEOUT);

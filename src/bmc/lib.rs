@@ -12,6 +12,8 @@
 //! | [`vault`] | the operator's files: passwords, pinned keys, past resets |
 //! | [`fleet`] | many BMCs at once |
 //!
+//! A *core* has the logic and does no I/O of its own. A *driver* does the I/O.
+//!
 //! Outdated kinds of TLS are left to `curl`, and RMCP+ to `ipmitool`.
 //! They get the password on standard input or in the environment, never as an argument.
 

@@ -20,7 +20,7 @@ const OFF_TIME: Duration = Duration::from_secs(2);
 const MAX_REPEATS: u32 = 12;
 const REPEAT_PAUSE: Duration = Duration::from_secs(5);
 
-/// The power state of a machine. The names are an interface.
+/// The power state of a machine. The serialized names are a public interface.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize)]
 #[serde(rename_all = "kebab-case")]
 pub enum State {
@@ -110,6 +110,7 @@ pub fn apply(bmc: &mut dyn Controller, action: Action) -> Result<Outcome, Failur
     Ok(Outcome { before, after })
 }
 
+/// Sets the boot override for the next boot, if `boot` needs one.
 fn choose(bmc: &mut dyn Controller, boot: Boot) -> Result<(), Failure> {
     if boot == Boot::Usual { Ok(()) } else { bmc.boot_from_network(boot == Boot::NetworkBios) }
 }
@@ -120,7 +121,7 @@ fn start(bmc: &mut dyn Controller, boot: Boot) -> Result<State, Failure> {
 }
 
 fn cycle(bmc: &mut dyn Controller, boot: Boot) -> Result<State, Failure> {
-    // First, so that a BMC that refuses it leaves the machine as it is.
+    // Set the boot override before switching off, so that a BMC that refuses it leaves the machine as it is.
     match choose(bmc, boot) {
         Ok(()) | Err(Failure::InFirmware) => {}
         Err(failure) => return Err(failure),
@@ -139,7 +140,7 @@ fn restart(bmc: &mut dyn Controller, boot: Boot) -> Result<State, Failure> {
     wait(bmc, State::Off)?;
     bmc.pause(OFF_TIME);
     let mut repeats = 0;
-    // Again, because the choice may be gone: IPMI drops it after a minute, and firmware that was starting uses it up.
+    // Set the boot override again: IPMI drops it after a minute, and firmware that was starting uses it up.
     while let Err(failure) = choose(bmc, boot).and_then(|()| bmc.request(State::On)) {
         if !failure.may_pass() || repeats == MAX_REPEATS {
             return Err(failure);

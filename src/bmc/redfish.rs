@@ -28,7 +28,7 @@ const MAX_RETRIES: u32 = 4;
 const RETRY_PAUSE: Duration = Duration::from_secs(2);
 /// How long one command waits in all for a BMC that sends `Retry-After`. An iDRAC asks for 30 s at a time.
 const MAX_WAIT: Duration = Duration::from_secs(120);
-/// How often a task is read. The caller then goes by the state of the machine.
+/// Most polls of a Redfish task. After that, the caller checks the state of the machine instead.
 const MAX_TASK_READS: u32 = 10;
 /// Most members of a collection that are read.
 const MAX_MEMBERS: usize = 256;
@@ -39,9 +39,9 @@ const MAX_TOKEN: usize = 1024;
 pub(crate) trait Https {
     /// Sends a request with the password.
     fn send(&mut self, request: Request<'_>) -> Result<Response, Failure>;
-    /// Returns the path of the machine that an earlier command has found.
+    /// Returns the cached path of the machine's Redfish system, which an earlier command has found.
     fn recall(&mut self) -> Option<String>;
-    /// Keeps that path, which saves each later command a request.
+    /// Caches the path of the machine's Redfish system, which saves each later command a request.
     fn remember(&mut self, path: &str);
     /// Lets time pass.
     fn pause(&mut self, time: Duration);
@@ -164,6 +164,7 @@ impl<H: Https> Redfish<H> {
                 }
             }
             let next = page["Members@odata.nextLink"].as_str().and_then(path_of);
+            // Read the next page only if this one has added a member, and the limit is not reached.
             let Some(next) = next.filter(|_| (known + 1..MAX_MEMBERS).contains(&paths.len())) else { break };
             page = self.get(next)?.success(what)?.body;
         }

@@ -27,7 +27,8 @@ pub(crate) struct Connection {
 }
 
 impl Connection {
-    /// Connects to a BMC. Returns `None` if curl may still succeed: it knows more kinds of TLS, and of name services.
+    /// Connects to a BMC. Returns `None` if the name lookup or the handshake fails.
+    /// curl may then still succeed, because it supports more kinds of TLS and more name services.
     pub(crate) fn open(bmc: &Bmc, timeout: Duration) -> Result<Option<Self>, Failure> {
         let began = Instant::now();
         let (Ok(name), Ok(addresses)) =

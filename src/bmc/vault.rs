@@ -100,7 +100,7 @@ pub(crate) fn ask(command: &str) -> anyhow::Result<Password> {
         .map_err(|why| anyhow!("the password command printed no valid password ({why}): {REMEDY}"))
 }
 
-/// The directory.
+/// The directory with the passwords and pinned keys of BMCs.
 #[derive(Debug, Clone)]
 pub struct Vault(PathBuf);
 
@@ -173,7 +173,7 @@ impl Vault {
         Ok(Some(text.trim().to_owned()))
     }
 
-    /// Pins a key. Unless it `replaces`, a key that is pinned already stays.
+    /// Pins the TLS key of a BMC. An existing pin is overwritten only if `replaces` is set.
     pub fn pin(&self, bmc: &Bmc, fingerprint: &str, replaces: bool) -> anyhow::Result<()> {
         let path = self.key_path(bmc);
         let write = || {

@@ -1,6 +1,6 @@
 //! Makes the allocator return free memory to the kernel.
 //!
-//! mimalloc does that only while a program allocates much. A node at rest would keep all that its busiest moment has needed.
+//! mimalloc does that only while a program allocates much. An idle node would stay at its peak memory use.
 
 use std::cell::Cell;
 use std::time::{Duration, Instant};
@@ -12,7 +12,7 @@ thread_local! {
     static LAST: Cell<Instant> = Cell::new(Instant::now());
 }
 
-/// Returns the free memory of this thread and of the process, unless this thread has just done so.
+/// Releases the free memory of this thread and of the process to the kernel, at most once per `PAUSE` in each thread.
 pub(super) fn trim() {
     if LAST.get().elapsed() >= PAUSE {
         LAST.set(Instant::now());

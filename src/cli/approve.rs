@@ -111,7 +111,7 @@ pub(crate) fn run(args: &Args) -> anyhow::Result<()> {
     Err(error)
 }
 
-/// Reads all of a proposal but its attachment.
+/// Reads and checks a proposal up to its attachment: the image or the configuration that may follow in `input`.
 fn read(input: &mut dyn BufRead) -> anyhow::Result<Proposal> {
     let proposal = Proposal::read(input)?;
     proposal.check_age(now().unwrap_or(0))?;
@@ -138,7 +138,7 @@ fn carry_out(session: &Session, mut proposal: Proposal, mut input: Box<dyn BufRe
     let policy = session.author.policy();
     let files = match proposal.attachment.take() {
         Some(Attachment::Image { release, has_version, .. }) => {
-            // Before the blobs are read, which may be gigabytes.
+            // Check the policy before reading the blobs, which may be gigabytes.
             policy.map_or(Ok(()), |policy| policy.check_build(&release.name))?;
             return image::proposed::approve(session, *release, has_version, &mut input);
         }
@@ -149,7 +149,7 @@ fn carry_out(session: &Session, mut proposal: Proposal, mut input: Box<dyn BufRe
     };
     proposal::read_end(&mut input)?;
     let request = parse::request(&proposal, files)?;
-    // Before a shell checks the syntax of the request's commands.
+    // Check the policy first, because running the request passes its commands to a shell for a syntax check.
     policy.map_or(Ok(()), |policy| policy.check_request(&request, &proposal.command))?;
     if policy.is_none() && request.commands().named().iter().any(|(_, command)| !command.is_empty()) {
         eprintln!("Machines would run its --drain, --health or --resume as root.");
@@ -178,6 +178,7 @@ fn quoted(word: &str) -> String {
 }
 
 impl Args {
+    /// Opens the proposal with read timeouts. The first byte may take hours, unless the policy forbids building images.
     fn open(&self, approver: Option<&Approver>) -> anyhow::Result<Box<dyn BufRead>> {
         let file = match self.file.as_ref().filter(|path| path.as_os_str() != "-") {
             Some(path) => File::open(path).with_context(|| format!("cannot read {}", path.display()))?,

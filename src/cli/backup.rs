@@ -87,7 +87,7 @@ pub(crate) fn run(args: &Args) -> anyhow::Result<()> {
     })
 }
 
-/// Names the losses among the `gaps` of `whose`.
+/// Prints a warning for each gap that is lost data. `whose` names what lacks the data, such as "the backup".
 pub(super) fn warn_of_lost(gaps: &[Gap], whose: &str) {
     for gap in gaps.iter().filter(|gap| gap.is_lost) {
         eprintln!("Warning: {whose} lacks {}", gap.what);
@@ -100,7 +100,7 @@ pub(super) fn bar(title: &str, total: u64) -> Box<dyn Fn(u64)> {
     Box::new(move |bytes| bar.set(bytes))
 }
 
-/// Returns the versions that the store has completely, and the others.
+/// Returns the labels of the image versions that are complete in the store, and the labels of the incomplete ones.
 pub(super) fn labels(fabric: &Fabric) -> anyhow::Result<(Vec<String>, Vec<String>)> {
     let label = |version: &Version| match version.arch.as_str() {
         "x86_64" => version.label(),

@@ -136,7 +136,8 @@ pub(super) fn error_json<T>(result: &Result<T, Failure>) -> Value {
     }
 }
 
-/// Returns the marks that can excuse a failure among the `results` of `names`. If they are unknown, each failure counts.
+/// Returns the machines that are marked as off or in repair, whose failures do not fail the command.
+/// Returns none if all `results` are successes, or if the marks cannot be read.
 pub(super) fn excuses<T>(
     target: &TargetArgs,
     names: &[String],
@@ -148,7 +149,8 @@ pub(super) fn excuses<T>(
     marked_machines::find(target, names).unwrap_or_default()
 }
 
-/// Fails if the result of a machine that is not `marked` is a failure. Several timeouts may have one cause, which gets a note.
+/// Fails if a machine that is not `marked` has failed. If all machines are marked, each failure counts.
+/// Prints a hint if several BMCs timed out, because they may have one cause.
 pub(super) fn verdict<T>(
     names: &[String],
     results: &[Result<T, Failure>],

@@ -128,6 +128,7 @@ fn password(args: &PasswordArgs) -> anyhow::Result<()> {
         }
         let machine = directory.find(&entry);
         let group = entry.trim_prefix('@');
+        // The vault's keys are the configured name of a machine, `all`, or `@GROUP`.
         let key = if is_stored || machine == Some(entry.as_str()) {
             entry.clone()
         } else if group == ALL {

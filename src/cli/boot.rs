@@ -1,4 +1,4 @@
-//! `bootfabric boot`: one-time boots of a third-party image or of the local disk.
+//! `bootfabric boot`: one-time boots of a third-party image or of the local disk. The code also calls one an *order*.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -94,6 +94,8 @@ pub(super) fn request(args: &Args) -> Option<Request> {
     }
 }
 
+/// Carries out a planned `boot once`, and prints the result.
+/// Commits the plan, notifies the node, takes the machines out of their rollouts, and cycles their power if requested.
 pub(super) fn present_once(pending: &Pending<'_>, ordered: &Ordered) -> anyhow::Result<()> {
     let session = pending.session;
     let target = &session.target;
@@ -101,6 +103,7 @@ pub(super) fn present_once(pending: &Pending<'_>, ordered: &Ordered) -> anyhow::
     let ranges = folded(machines);
     pending.commit_then(Session::warn_of_reach)?;
     let request = node::control::Request::BootOnce { image: image.clone(), machines: machines.clone() };
+    // `may_leave`: another node can serve the image, so this one may stop before the machines boot.
     let may_leave: bool = match target.node.ask(&request, Some(TIMEOUT)) {
         Ok(may_leave) => may_leave,
         Err(error) => {
@@ -147,6 +150,7 @@ fn cut_power(
     Switched::apply(session, bmcs, &pace.into(), machines, action(Switch::Cycle(Some(boot))), "")
 }
 
+/// Commits a planned `boot cancel`, returns the machines to their rollouts, and prints the result.
 pub(super) fn present_cancel(pending: &Pending<'_>, machines: &[String]) -> anyhow::Result<()> {
     let session = pending.session;
     pending.commit_then(Session::warn_of_reach)?;

@@ -251,7 +251,7 @@ pub(super) fn propose(args: &Args, draft: Draft) -> anyhow::Result<()> {
     }
 }
 
-/// Returns the files of the option `--from`; without it, the active configuration.
+/// Loads the configuration at the path `from`, or the active configuration if there is no path.
 fn chosen(
     target: &TargetArgs,
     from: Option<&Path>,
@@ -310,6 +310,7 @@ struct Outcome {
     generation: u64,
     /// `None` without a fabric.
     id: Option<ObjectId>,
+    /// Whether the command has made a new configuration active.
     set: bool,
     nodes: usize,
     #[serde(skip_serializing_if = "Vec::is_empty")]

@@ -2,6 +2,7 @@
 //!
 //! The hash of the client selects a bucket, and the bucket orders the members. Rank 0 answers, the others stand by in
 //! that order. When a member joins or leaves, only the buckets that it leads get another leader.
+//! Each bucket also has a *slice*: the part of the address pool in which the search for its clients' addresses starts.
 
 use std::cmp::Reverse;
 use std::fmt;
@@ -100,7 +101,7 @@ impl Buckets {
 /// Number of members ranked in each bucket. All further members share the last rank, and wait equally long.
 pub const MAX_RANKED: usize = 13;
 
-/// The top-ranked members of each bucket.
+/// The top-ranked members of each bucket, each with its score, highest first.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Ranking(Vec<Vec<(u64, MemberId)>>);
 

@@ -83,13 +83,13 @@ pub(super) fn boot_file(settings: &Settings, client: &Client) -> Option<String> 
     loader(settings, client)?.boot_file(file_server(settings, client)?, settings.config.http_port)
 }
 
-/// Returns the boot file of a client of DHCPv6, or the name that tells it why it has none.
+/// Returns the boot URL of a DHCPv6 client. Without a loader, the URL has a file name that states the reason.
 pub(super) fn boot_url(settings: &Settings, client: &Client) -> Option<String> {
     let file = loader(settings, client).or(settings.config.loaders.notice(client.class))?;
     file.ipv6_url(settings.ipv6_of(file_server(settings, client)?)?, settings.config.http_port)
 }
 
-/// Returns the file name that tells a client without a loader why it has none.
+/// Returns the notice for a client without a loader: a boot file name that states why the client cannot boot.
 fn notice(settings: &Settings, client: &Client) -> Option<String> {
     let file = settings.config.loaders.notice(client.class).filter(|_| loader(settings, client).is_none())?;
     file.boot_file(settings.config.server, settings.config.http_port)
@@ -113,7 +113,7 @@ fn next_server<'a>(settings: &'a Settings, client: &Client) -> (Ipv4Addr, Cow<'a
     }
 }
 
-/// Returns the loader of a client: its own one, else that of its class.
+/// Returns the loader of a client: the one in its reservation, else the default of its class.
 fn loader<'a>(settings: &'a Settings, client: &Client) -> Option<&'a Loader> {
     let own = settings.reservation(&client.identity());
     let own = own.and_then(|reservation| reservation.overrides.loaders.get(client.class));

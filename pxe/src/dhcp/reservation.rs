@@ -33,7 +33,7 @@ impl Default for Overrides {
 }
 
 /// A client that the operator configured. Several may have one name: a machine with two interfaces.
-/// Those may have the same address, which then goes to the one that asked last.
+/// Clients with one name may share an address, which is then leased to the client that asked last.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Reservation {
     /// What identifies the client.
@@ -99,6 +99,7 @@ impl Reservations {
             }
         }
         let twice = Err("is the client's second reservation");
+        // EDK2 and iPXE send a UUID in different byte orders, so the table stores both.
         if let ClientMatch::Machine(id) = reservation.client
             && id.swapped() != id
             && self.by_client.insert(ClientMatch::Machine(id.swapped()), reservation.clone()).is_some()

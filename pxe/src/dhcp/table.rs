@@ -1,6 +1,9 @@
 //! The table of all leases that one node knows, indexed by holder, address and time.
 //!
 //! Owns the indexes and merges single leases. Does not decide who gets an address.
+//!
+//! A *holder* is the client, node or unknown host that a lease belongs to. An address can have several leases, its
+//! *claims*, of which the strongest wins. An address is *stale* while its expired lease is still remembered.
 
 use std::cmp::Ordering;
 use std::collections::{BTreeMap, BTreeSet};
@@ -59,7 +62,7 @@ pub struct Table {
     ended: Schedule,
     /// Offers in the order in which they expire.
     offers: Schedule,
-    /// Leases whose addresses become stale when they expire, in that order.
+    /// Bound leases and the nodes' own, in the order in which they expire. Their addresses are stale afterwards.
     given: Schedule,
     /// The lease of each node's own address. Each node has only one, so that it cannot exhaust the pool.
     nodes: BTreeMap<MemberId, Holder>,
@@ -232,6 +235,7 @@ impl Table {
             self.remove(&first.holder);
         }
         if self.at(address).count() >= MAX_CLAIMS {
+            // Evict only from a node that would still have written more leases of this address than the newcomer's author.
             let by = |author| here.iter().filter(|lease| lease.version.author == author).count();
             let share = by(newcomer.version.author) + 1;
             let others = here.iter().filter(|lease| by(lease.version.author) > share);
@@ -262,6 +266,7 @@ impl Table {
         self.schedule(&lease);
     }
 
+    /// Adds a lease to its expiry schedule, and to `nodes` if it is a node's own address.
     fn schedule(&mut self, lease: &Lease) {
         if lease.state == LeaseState::Member {
             self.nodes.insert(lease.version.author, lease.holder);

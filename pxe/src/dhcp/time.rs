@@ -1,4 +1,4 @@
-//! Time as the core sees it: the duration since a start that the caller defines.
+//! Time as the DHCP state machine (the core) sees it: the duration since a start that the caller defines.
 //!
 //! No wall clock is involved, because the clocks of booting machines are wrong.
 

@@ -1,4 +1,6 @@
-//! DHCPv6 (RFC 8415): a second encoding in front of the same [core](super::core), and the client of a machine.
+//! DHCPv6 (RFC 8415): the server side of a node, and the client that a booted machine runs.
+//!
+//! The server side translates requests to DHCPv4, so that one state machine, the [core](super::core), answers both.
 //!
 //! | module | owns |
 //! |---|---|

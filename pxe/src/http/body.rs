@@ -148,6 +148,7 @@ impl<'a> BodySender<'a> {
         Ok(())
     }
 
+    /// Copies `length` bytes from `stream` to the client.
     async fn relay(
         &mut self,
         mut stream: Box<dyn AsyncRead + Send + Unpin>,
@@ -189,6 +190,7 @@ impl<'a> BodySender<'a> {
         left.min(self.granted)
     }
 
+    /// Counts `wrote` content bytes as sent, and yields to the runtime after every `YIELD_EVERY` bytes.
     async fn account(&mut self, wrote: usize) {
         for counter in self.counters {
             counter.fetch_add(wrote as u64, Ordering::Relaxed);

@@ -1,6 +1,9 @@
 //! One connection: reads requests and answers them in order.
 //!
 //! Runs as one task, owned by the server. Aborting it closes the connection.
+//!
+//! Before it is sent, a large download waits for a *slot* (`downloads.rs`), and a short file for a *turn* (`turns.rs`).
+//! Both are permits that limit how many answers are sent at once.
 
 use std::io;
 use std::net::SocketAddr;
@@ -142,7 +145,7 @@ impl Connection {
         }
     }
 
-    /// Whether a browser asks for the file `name` by a host name that another site may have pointed here.
+    /// Detects DNS rebinding: a browser asks for the file `name` by a host name that another site may have pointed here.
     fn is_rebound(&self, name: &str, head: &[u8]) -> bool {
         let files = &self.shared.files;
         // Browsers send this field with every request, and a script cannot remove it. It can change `User-Agent`.
@@ -193,6 +196,7 @@ impl Connection {
             return Ok(self.send_text(answer, head, keep_alive).await);
         };
         let length = range.end - range.start;
+        // A client that will not retry is treated like firmware, which is served even if no slot becomes free.
         let agent = if self.shared.files.is_retried(&head.name) { head.agent } else { Agent::Firmware };
         let ask = DownloadRequest::new(counted_as(self.client.ip()), agent, &head.query);
         let slot = tokio::select! {
@@ -219,7 +223,7 @@ impl Connection {
         Ok((answer, result))
     }
 
-    /// Answers a request for a page, which is the last one of the connection. It is counted, but is no event.
+    /// Answers a request for a page, and ends the connection. Updates the counters, but emits no event.
     async fn send_page(&mut self, method: Method, request: &PageRequest) -> End {
         let shared = Arc::clone(&self.shared);
         let place = shared.pages.take(counted_as(self.client.ip()));
@@ -262,6 +266,7 @@ impl Connection {
         BodySender::new(&mut self.wire, counted_as(self.client.ip()), counters, &self.shared.config)
     }
 
+    /// Counts a finished answer, and emits its event.
     fn finish(&self, name: String, answer: &Answer, started: Instant, result: &Result<(), SendError>) {
         let outcome = match result {
             Ok(()) if answer.status.is_success() => Outcome::Complete,

@@ -1,12 +1,13 @@
 //! Limits the number of large downloads, and chooses the client that is next.
 //!
-//! Firmware cannot serve others: sending to few machines fast turns them into servers sooner than sending to all of
-//! them slowly. So each download needs a slot: eight, or more on a fast link. A client that finds none free gets a 503 at once and tries
-//! another node, or waits here if it requests that (`?wait=SECONDS`). UEFI HTTP boot has a separate set of slots
+//! A machine serves others only once it has booted. Sending to few machines fast turns them into servers sooner than
+//! sending to all of them slowly. So each download needs a *slot*, of which there are eight, or more on a fast link.
+//! A client that finds none free gets a 503 at once and tries another node, or waits here if it requests that
+//! (`?wait=SECONDS`). UEFI HTTP boot has a separate set of slots
 //! of the same size. It gives up soon and cannot try another node, so after a short wait it is served without a slot.
 //!
 //! Clients are served in the order of their first request, even if they tried other nodes in between, and for both
-//! files of a boot. First come, first served without this memory took a simulated crowd twice as long
+//! files of a boot. A plain FIFO queue, which forgets earlier requests, took twice as long to boot simulated machines
 //! (`downloads/crowd.rs`: 82.5 s instead of 41.5 s), because machines lost their turn between kernel and first stage.
 //!
 //! Even a few downloads at once finish late on a slow link. So those of boot scripts (`?part=`) are [paced](pace): only
@@ -109,6 +110,7 @@ impl Downloads {
     }
 }
 
+/// One set of slots, with the clients that wait for them.
 #[derive(Debug)]
 struct Queue {
     max: Option<usize>,
@@ -135,6 +137,8 @@ impl Queue {
         }
     }
 
+    /// Waits for a slot; `None` if the client is refused or its wait times out.
+    /// `quotas` is the number of other downloads of the client's address, divided by `QUOTA`. Lower values come first.
     async fn enter(self: &Arc<Self>, quotas: usize, ask: DownloadRequest) -> Option<DownloadSlot> {
         self.advance();
         let (sender, mut slot) = oneshot::channel();
@@ -146,7 +150,7 @@ impl Queue {
         };
         let _wait_guard = WaitGuard { queue: self, priority };
         let admitted = async {
-            // The others may be stalled, or never request their first stage.
+            // Advance the queue from here too: the admitted clients may be stalled, or never request their first stage.
             loop {
                 match tokio::time::timeout(BETWEEN_PARTS, &mut slot).await {
                     Ok(slot) => return slot.ok(),

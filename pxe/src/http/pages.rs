@@ -1,8 +1,8 @@
 //! Answers requests for [pages](crate::pages) without slowing down machines that boot.
 //!
-//! - Pages have few places. A request without one gets a 503 at once.
+//! - Each request needs one of a few permits, called *places*. A request that finds none free gets a 503 at once.
 //! - Each answer closes its connection, so browsers keep none between requests.
-//! - A connection counts as idle meanwhile: at the limit of connections, a newcomer takes it over.
+//! - A connection that serves a page counts as idle, so it is evicted first at the limit of connections.
 //! - While large downloads run, all pages together send 2 MB/s at most.
 //! - An answer has one deadline, however steadily the client reads, and little of it waits in the kernel.
 
@@ -22,13 +22,13 @@ use crate::files::Slice;
 use crate::pages::Page;
 use crate::slots::{Quota, QuotaGuard};
 
-/// Requests for pages at once. An open page has one under way, and for moments a second one.
+/// Most concurrent requests for pages. A page that is open in a browser has one request under way, and briefly two.
 pub const MAX_PAGES: usize = 64;
-/// Pages get at most one of this many connections.
+/// The server's limit of connections is divided by this to get the number of places.
 const CONNECTIONS_PER_PAGE: usize = 4;
 /// Bytes of a page that are sent in one turn.
 const PIECE: usize = 32 * 1024;
-/// Length of a turn while large downloads run.
+/// Pause before each further piece while large downloads run. Pages take these pauses in turn, which limits their total rate.
 const TURN: Duration = Duration::from_millis(16);
 
 /// The places of pages, and their turns to send.

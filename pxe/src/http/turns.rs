@@ -1,4 +1,4 @@
-//! Limits how many short responses are sent concurrently.
+//! Limits how many short responses are sent concurrently. A *turn* is the permit to send one.
 //!
 //! Thirty neighbours that each fetch a short run at once would share the uplink evenly: all runs arrive late, each in
 //! many small bursts, and even thirty minimal congestion windows overflow the queue of a slow link. Sent one after the
@@ -19,7 +19,8 @@ const AT_ONCE: usize = 8;
 /// Answers to one address that have a turn or wait for one.
 /// Further ones are sent without a turn, so that nobody fills the queue. A peer fetches over two or three connections.
 const QUOTA: usize = AT_ONCE / 2;
-/// Longest answer that takes turns (bytes): a run of a few cells. A longer one would keep all others waiting.
+/// Longest answer that takes turns (bytes): a run of a few cells, the groups of chunks in which peers fetch a blob.
+/// A longer answer would keep all others waiting.
 const SHORT: u64 = 256 * 1024;
 /// Longest wait for a turn.
 const WAIT: Duration = Duration::from_millis(500);

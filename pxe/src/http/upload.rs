@@ -1,7 +1,7 @@
 //! The upload limit of a node: one [`RateLimit`] for all its services.
 //!
-//! Owns the clock and the waiting around the pure core. Cancel safety: a wait that is dropped gives back what it
-//! booked.
+//! A sender books its bytes in portions, called *steps*, and sleeps until each is due. `RateLimit` only computes the times.
+//! Cancel safety: a wait that is dropped refunds the bytes that it booked.
 
 use std::collections::HashMap;
 use std::fmt;

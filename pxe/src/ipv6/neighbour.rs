@@ -1,7 +1,7 @@
 //! Asks the link who uses an IPv6 address, as ARP does for IPv4 (RFC 4861 §4.3, §4.4).
 //!
-//! The question comes from a link-local address. One without a source would make a host give up the address that it is
-//! just testing (RFC 4862 §5.4.3).
+//! The solicitation is sent from a link-local address. With an unspecified source, it would make a host give up an address
+//! that is still in duplicate address detection (RFC 4862 §5.4.3).
 
 use std::net::Ipv6Addr;
 
@@ -12,7 +12,7 @@ const ADVERTISEMENT: u8 = 136;
 /// Length of either message without options.
 const LENGTH: usize = 24;
 
-/// Encodes the question of the NIC `own` for `address`.
+/// Encodes a neighbour solicitation for `address`, from the NIC with the MAC address `own`.
 #[must_use]
 pub fn solicit(own: [u8; 6], address: Ipv6Addr) -> Frame {
     let [.., a, b, c] = address.octets();

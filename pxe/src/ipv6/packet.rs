@@ -26,7 +26,7 @@ pub(crate) struct Target {
 }
 
 impl Target {
-    /// Returns the members of a multicast group (RFC 2464 §7).
+    /// Returns the target for a multicast group, with the group's MAC address (RFC 2464 §7).
     pub(crate) const fn group(address: Ipv6Addr) -> Self {
         let [.., a, b, c, d] = address.octets();
         Self { mac: [0x33, 0x33, a, b, c, d], address }
@@ -142,7 +142,7 @@ fn encode(source: Ipv6Addr, to: Target, protocol: IpNumber, body: &[u8]) -> Fram
     Frame { packet: [&header.to_bytes(), body].concat(), to: to.mac }
 }
 
-/// Returns a length as a field of 16 bits. No link takes a packet that is too long for it.
+/// Converts a length to a 16-bit field, saturating. No link would carry a longer packet anyway.
 pub(crate) fn length_field(length: usize) -> u16 {
     u16::try_from(length).unwrap_or(u16::MAX)
 }

@@ -7,7 +7,7 @@ use parking_lot::Mutex;
 use super::report::Report;
 use crate::service_event::Outcome;
 
-/// The live counters.
+/// The live counters: those of requests and transfers, and the number of pings.
 #[derive(Debug, Default)]
 pub struct TftpCounters(pub(super) Mutex<TftpStats>, AtomicU64);
 

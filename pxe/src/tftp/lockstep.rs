@@ -1,4 +1,4 @@
-//! Drives a transfer without windows on a thread of its own.
+//! Drives a lock-step transfer, whose window is one block, on a thread of its own.
 //!
 //! Each block of such a transfer waits for an ACK, and a thread that blocks in `recv(2)` answers sooner than a task.
 //! A transfer gets its thread after the first ACK, so that forged requests do not occupy threads.

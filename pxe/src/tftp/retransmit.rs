@@ -12,6 +12,7 @@ const MAX: Duration = Duration::from_secs(8);
 /// The retransmission timeout of one transfer.
 #[derive(Debug, Clone)]
 pub(super) struct RetransmitTimeout {
+    /// The smoothed round-trip time and its variation (SRTT and RTTVAR); `None` before the first measurement.
     smoothed: Option<(Duration, Duration)>,
     current: Duration,
     max: Duration,

@@ -62,6 +62,7 @@ pub struct Sender {
     len: u64,
     blksize: u64,
     windowsize: u64,
+    /// The number of the file's last block.
     last: u64,
     phase: Phase,
     /// Every block up to here is acknowledged.
@@ -78,7 +79,7 @@ pub struct Sender {
     timed: Option<(u64, Instant)>,
     /// Set when a duplicate ACK has brought the deadline forward since the last progress.
     hinted: bool,
-    /// When an ACK inside the window last restarted it.
+    /// When an ACK for only a part of the window last made the sender resend the rest.
     restarted: Option<Instant>,
     answered: bool,
     retries: u32,

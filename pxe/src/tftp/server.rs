@@ -175,6 +175,7 @@ impl Service {
         self.tracker.wait().await;
     }
 
+    /// Handles a datagram to the listening port. `is_only_nic` says that the service listens on no further NIC.
     fn on_datagram(self: &Arc<Self>, datagram: &[u8], arrival: Arrival, is_only_nic: bool) {
         // An empty datagram is a probe of the firewall.
         if datagram.is_empty() {
@@ -182,7 +183,7 @@ impl Service {
         }
         if datagram == crate::ping::PING {
             self.counters.pinged();
-            // The neighbour asks again.
+            // A failed send does no harm: the neighbour retries.
             let _ = self.listener.try_send_to(crate::ping::PONG, arrival.client);
             return;
         }

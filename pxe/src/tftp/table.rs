@@ -1,4 +1,6 @@
-//! Which transfers are under way, and whether one more may begin. Pure bookkeeping.
+//! Tracks the transfers under way, and decides whether one more may begin. Does no I/O.
+//!
+//! A transfer is *unanswered* until the client's first ACK, so its source address may be forged.
 
 use std::collections::HashMap;
 use std::net::SocketAddr;

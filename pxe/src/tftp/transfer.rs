@@ -28,7 +28,7 @@ use crate::service_event::{Finished, Outcome};
 
 /// A request and all that is needed to answer it.
 pub(super) struct Job {
-    /// The socket whose interface the transfer keeps to; `None` if the client's packets may arrive on several.
+    /// The socket to whose interface the transfer is bound; `None` if the client's packets may arrive on several interfaces.
     pub(super) listener: Option<Arc<UdpSocket>>,
     pub(super) files: Arc<dyn BootFiles>,
     pub(super) config: Arc<TftpConfig>,
@@ -149,6 +149,7 @@ impl Job {
             if let Some(verdict) = sender.verdict() {
                 return Break(Report::of(verdict, sender.bytes_acked()));
             }
+            // If nothing was sent, poll the socket first: `receive` does not wake up for a datagram that is already queued.
             let received = match silent.then(|| socket.try_receive(&mut buffer)) {
                 Some(Ok(Some(len))) => {
                     // A client that floods its own transfer must not delay the others.

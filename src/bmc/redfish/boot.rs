@@ -17,7 +17,7 @@ struct Mode {
     sent: Option<&'static str>,
     /// Whether to leave it out if the BMC refuses it.
     is_optional: bool,
-    /// Whether the BMC shows it only after the next boot.
+    /// Whether the BMC reports the new mode only after the next boot.
     is_deferred: bool,
 }
 
@@ -32,7 +32,7 @@ impl Mode {
             let sent = (is_bios && shown != wanted).then_some(wanted);
             return Self { sent, is_optional: false, is_deferred: true };
         }
-        // Supermicro, AMI and ASRock need it even if it is unchanged. On some HPE models it is read-only.
+        // Supermicro, AMI and ASRock need the mode even if it is unchanged. On some HPE models it is read-only.
         Self { sent: Some(wanted), is_optional: !is_bios || shown == wanted, is_deferred: false }
     }
 }
@@ -45,7 +45,7 @@ fn is_set(resource: &Response, mode: Option<&str>) -> bool {
 }
 
 impl<H: Https> Redfish<H> {
-    /// Makes the next boot a network boot. A second call only checks that, unless the BMC has lost it.
+    /// Makes the next boot a network boot. A second call sets the override again only if the BMC has lost it.
     pub(super) fn set_network_boot(&mut self, is_bios: bool) -> Result<(), Failure> {
         let (path, system) = self.system()?;
         let settings = self.settings(&system)?;
@@ -64,7 +64,7 @@ impl<H: Https> Redfish<H> {
             return Err(Failure::InFirmware);
         }
         response.success("boot from the network")?;
-        // Some BMCs always show `Legacy`.
+        // Verify the mode only for a BIOS boot, because some BMCs always show `Legacy`.
         let mode = mode.sent.filter(|_| is_bios && !mode.is_deferred);
         for retry in 0..=MAX_RETRIES {
             if retry > 0 {
@@ -85,7 +85,7 @@ impl<H: Https> Redfish<H> {
     fn settings(&mut self, system: &Response) -> Result<Option<(String, Response)>, Failure> {
         let Some(path) = link(&system.body["@Redfish.Settings"]["SettingsObject"]) else { return Ok(None) };
         let settings = self.get(path)?;
-        // That of Lenovo has only the boot order.
+        // Lenovo's settings resource has only the boot order, and no override.
         Ok(settings.body["Boot"].get(TARGET).is_some().then(|| (path.to_owned(), settings)))
     }
 

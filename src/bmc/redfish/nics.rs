@@ -11,7 +11,7 @@ use super::{Https, Redfish, link, links};
 use crate::failure::Failure;
 use crate::identify::Link;
 
-/// Where an interface, a function or a port has its address. The first valid one counts.
+/// JSON pointers to the MAC address of an interface, a function or a port. The first valid address wins.
 const ADDRESSES: [&str; 6] = [
     "/MACAddress",
     "/PermanentMACAddress",
@@ -55,6 +55,7 @@ impl<H: Https> Redfish<H> {
     }
 }
 
+/// Adds the MAC address and the link state of each resource to `nics`.
 fn add(nics: &mut BTreeMap<Mac, Link>, resources: &[Value]) {
     // A host interface is the USB link between the machine and its BMC.
     for resource in resources.iter().filter(|resource| link(&resource["Links"]["HostInterface"]).is_none()) {

@@ -8,7 +8,7 @@ use serde_json::Value;
 use super::is_token;
 use crate::failure::{Failure, quoted};
 
-/// Where a response has its error message. The first one counts. OpenBMC may leave out the object `error`.
+/// JSON pointers to the error message of a response. The first match wins. OpenBMC may leave out the object `error`.
 const MESSAGES: [&str; 4] = [
     "/error/@Message.ExtendedInfo/0/Message",
     "/error/@Message.ExtendedInfo/0/MessageId",
@@ -20,7 +20,7 @@ pub(super) const NEW_PASSWORD: &str = "PasswordChangeRequired";
 /// The message of an iDRAC that is not ready. It comes with the status 400.
 const NOT_READY: &str = "SWC0700";
 
-/// Returns the error message of a response, or the last message of a task that is no good news.
+/// Returns the error message of a response, or else a task's last message whose severity is not `OK`.
 fn message_of(body: &Value) -> Option<&str> {
     let of_task = || {
         let is_good = |message: &Value| message["Severity"] == "OK" || message["MessageSeverity"] == "OK";
@@ -84,7 +84,7 @@ impl Response {
         matches!(self.status, 429 | 500 | 502..=504) || self.says(NOT_READY)
     }
 
-    /// Returns it if it reports success. `what` is the request in an operator's words.
+    /// Returns the response if its status is 2xx, else a failure with a remedy. `what` completes "the BMC refuses to".
     pub(super) fn success(self, what: &str) -> Result<Self, Failure> {
         let remedy = match self.status {
             200..300 => return Ok(self),

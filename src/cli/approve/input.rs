@@ -1,4 +1,6 @@
 //! Reads a proposal from a sender that may stall.
+//!
+//! The sender has a time budget, its *allowance*. Waiting uses it up, and each byte that arrives adds to it.
 
 use std::fs::File;
 use std::io::{self, Read};
@@ -19,7 +21,7 @@ pub(super) struct Input {
     file: File,
     /// How much longer the reads may wait.
     allowance: Duration,
-    /// The most that the sender can save up.
+    /// The upper limit of `allowance` after the first read.
     timeout: Duration,
 }
 

@@ -1,6 +1,6 @@
 //! Turns a proposal into a [`Request`].
 //!
-//! A proposal has a command as it was typed, so the definitions of the command line parse it. Only the request leaves
+//! A proposal contains a command as it was typed, so the program's clap definitions parse it. Only the request leaves
 //! this module, and a request cannot name a file, a program or a node of this computer.
 
 use anyhow::{Context, anyhow};
@@ -13,7 +13,8 @@ use operator::request::Request;
 use crate::cli::propose::{self, CONFIG_SET, IMAGE_BUILD, Scope};
 use crate::cli::{Cli, Command, boot, config, conflict, dhcp, image, mark, member, power, rollout};
 
-/// Refuses what `--propose` never writes.
+/// Rejects a proposal whose command, options or attachment `--propose` would never write.
+/// An unexpected command or option is reported as `Invalid::Later`: written by a later version of bootfabric.
 pub(super) fn check_form(proposal: &Proposal) -> Result<(), Invalid> {
     let Proposal { command, options, arguments, attachment, .. } = proposal;
     let program = crate::cli::command();
@@ -46,7 +47,7 @@ pub(super) fn request(proposal: &Proposal, files: Option<ConfigurationFiles>) ->
     words.push("--".to_owned());
     words.extend(proposal.arguments.iter().cloned());
     if files.is_some() {
-        // The files take the place of this path.
+        // `config set` requires a PATH, so pass a dummy. The request uses `files` instead.
         words.push("proposal".to_owned());
     }
     let parsed = crate::cli::command().try_get_matches_from(words);

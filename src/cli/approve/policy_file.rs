@@ -48,7 +48,7 @@ fn count<'de, D: Deserializer<'de>>(from: D) -> Result<Option<u32>, D::Error> {
     count.map(Some).ok_or_else(|| Error::custom("use a number of machines, at least 1"))
 }
 
-/// Returns the policy at `path`, as the approver of its proposer.
+/// Reads the policy file at `path`. Returns an `Approver::Policy` for the proposer that the file names.
 pub(super) fn read(path: &Path) -> anyhow::Result<Approver> {
     let text = saved::read(path)?;
     let written = toml::from_str(&text).map_err(|error| {

@@ -58,7 +58,7 @@ pub(super) fn run(args: &Args) -> anyhow::Result<()> {
     let mut asked = String::new();
     wait::until(&args.target.node, |watch| {
         let status: Status = ask_node(&args.target.node.state, &Request::STATUS, None)?;
-        // A machine that has booted before the first request is not meant.
+        // Name no machine before the first prompt: one that booted earlier is not the one that the operator powers on.
         if !asked.is_empty() {
             for (name, mac) in waiting.take(status.machines, watch.waited().as_secs()) {
                 print_line(&format!("[node.{name}]\nmac = \"{mac}\""))?;

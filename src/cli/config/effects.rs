@@ -42,7 +42,7 @@ struct Effect {
     new: Vec<String>,
 }
 
-/// A configuration with all else that decides what machines boot.
+/// One side of the comparison, old or new: a configuration, with the heads and settings that also decide what machines boot.
 pub(super) struct Side<'a> {
     pub(super) heads: &'a Heads,
     pub(super) settings: &'a Settings,
@@ -101,7 +101,7 @@ impl Effects {
         Self { versions, hardware, addresses, secrets, restarts }
     }
 
-    /// Describes them, for a change that goes `in_waves` or at once.
+    /// Describes the effects, one per line. `in_waves` says that the change is applied in waves, and not at once.
     pub(super) fn lines(&self, in_waves: bool) -> Vec<String> {
         let mut lines = Vec::new();
         lines.extend(self.versions.iter().map(|effect| effect.line("next boot", "nothing")));
@@ -141,7 +141,8 @@ impl Effect {
     }
 }
 
-/// Groups the `machines` by their old and new `values`, and leaves out those for which they are equal.
+/// Groups the `machines` by their old and new `values`, and leaves out the unchanged ones.
+/// The machine `None` stands for all machines that the configuration does not list.
 fn compare<'a>(
     machines: impl Iterator<Item = Option<&'a str>>,
     values: impl Fn(Option<&str>) -> [Vec<String>; 2],

@@ -1,4 +1,5 @@
 //! Finds the releases that machines have, and opens their roots for the checks of a configuration.
+//! A *release* is one version of an image.
 
 use std::cell::RefCell;
 use std::collections::BTreeMap;
@@ -46,7 +47,7 @@ impl<'a> Releases<'a> {
         let rollouts = fabric.rollouts();
         let chooser = Chooser::new(&fabric.heads, settings, configuration, borrowed(&rollouts));
         let mut cohorts = chooser.cohorts(rollout::ALL, arch);
-        // The largest share of an image comes last, and decides.
+        // A cohort is the machines of one image that boot the same version. Sort the largest last, so that it wins below.
         cohorts.sort_by_key(|cohort| (cohort.machines.len(), cohort.unlisted));
         let mut rolled_out = BTreeMap::new();
         for mut cohort in cohorts {
@@ -64,7 +65,8 @@ impl<'a> Releases<'a> {
         Self { fabric, settings, arch, rolled_out }
     }
 
-    /// Returns the release of `image`, or of the default image. One without the architecture gives the release that it has.
+    /// Returns the release of `image`, or of the default image.
+    /// Falls back to another architecture if the image has no release for this one.
     pub(super) fn of(&self, image: Option<&str>) -> Option<NamedRelease> {
         let heads = &self.fabric.heads;
         let image = image.or(self.settings.image.as_deref())?;
@@ -75,7 +77,7 @@ impl<'a> Releases<'a> {
     }
 }
 
-/// The roots that a command has opened.
+/// A cache of the root filesystems that a command has opened, by the id of their release.
 #[derive(Default)]
 pub(in crate::cli) struct Roots(RefCell<BTreeMap<ObjectId, SharedImage>>);
 

@@ -156,13 +156,13 @@ fn check(
     {
         Ok(checked) => {
             let mut faults = [checked.errors, checked.faults].concat();
-            // The first line has no field. It gets the faults that an image has with any configuration.
+            // Drop the faults on line 1. That line has no field, and gets the faults that an image has with any configuration.
             faults.retain(|fault| fault.line > 1);
             faults
         }
         Err(error) => error.downcast::<Problems>()?.0,
     };
-    // A lab adds a file of its own.
+    // Keep only the problems of the imported text. In a lab, the check adds a file with the lab's own entries.
     problems.retain(|problem| problem.file == NAME);
     Ok(problems)
 }

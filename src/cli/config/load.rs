@@ -1,4 +1,7 @@
 //! Reads and checks an operator's files for the commands of `bootfabric config`.
+//!
+//! The files are first checked by themselves. Then they are checked against the roots of their images, which finds
+//! *faults*: entries that machines could not apply. A *release* is one version of an image.
 
 use std::path::Path;
 
@@ -46,12 +49,12 @@ impl From<CheckArgs> for Checks {
     }
 }
 
-/// Returns the files that the operator wrote for the `signed` ones.
+/// Converts the `signed` files, as they are stored, back to the files that the operator wrote.
 pub(super) fn written(signed: &ConfigurationFiles) -> ConfigurationFiles {
     stored::as_written(signed).into_owned()
 }
 
-/// Returns the files that `settings` name, with those decrypted that this computer's key can read.
+/// Returns the configuration files that `settings` refer to. Decrypts each one that this computer's key can read.
 pub(super) fn signed_files(
     target: &TargetArgs,
     fabric: &Fabric,

@@ -21,7 +21,7 @@ fn names(all: &[String]) -> String {
     config::configuration::names::fold_within(&Vec::from_iter(all.iter().map(String::as_str)), &[], LENGTH)
 }
 
-/// Whether the full path of a field leads into a layer's `scratch`.
+/// Whether a field's full path lies in the `scratch` table of a section such as `[all]`, `[group.NAME]` or `[node.NAME]`.
 fn is_scratch(field: &str) -> bool {
     let Some((layer, _)) = field.split_once(".scratch.") else { return false };
     match layer.split_once('.') {
@@ -62,7 +62,8 @@ pub(super) fn difference(difference: &Difference, mut to: impl Write) -> anyhow:
     reach(difference, to)
 }
 
-/// Prints what changes between the `old` and the `new` files, and leaves out nothing but secrets: someone else wrote them.
+/// Prints the whole difference between the `old` and the `new` files, except for secrets.
+/// Nothing is shortened, because the reader reviews files that someone else wrote.
 pub(super) fn in_full(
     difference: &Difference,
     old: &ConfigurationFiles,
@@ -184,6 +185,7 @@ pub(super) fn explained(target: &TargetArgs, all: &[Explained], why: bool) -> an
 }
 
 /// Prints the latest settings, the newest first.
+/// `in_force` lists the active settings and their predecessors. All others count as lost.
 pub(super) fn log(
     target: &TargetArgs,
     fabric: &Fabric,

@@ -152,7 +152,8 @@ impl Rendered<'_> {
         let Node::File { content, owner } = node else {
             bail!("{path} is a link or a directory, and has no content")
         };
-        // The operator has asked for it by name, so the mode of one of their own files does not hide it.
+        // Never print a secret. A private mode hides only generated files, and not one from the configuration's `files`,
+        // because the operator has asked for it by name.
         let is_hidden = self.secrets.contains(&content) || entry.is_none() && self.is_hidden(content, owner);
         ensure!(!is_hidden, "{path} is secret, so it is not printed: copy it from where you keep it");
         if as_json {

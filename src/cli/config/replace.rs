@@ -83,6 +83,7 @@ pub(super) fn run(args: &Args) -> anyhow::Result<()> {
             Ok((set::commit(&pending, configured)?, displaced, awaits_admission, has_encrypted_files))
         })
     };
+    // If signing fails, roll back the edits of the operator's files.
     let (outcome, displaced, awaits_admission, has_encrypted_files) = sign().or_else(|error| {
         let is_changed = |edit: &&Edit| fs::read_to_string(&edit.file).is_ok_and(|now| now == edit.after);
         edits.iter().filter(is_changed).try_for_each(|edit| write(&edit.file, &edit.before))?;
@@ -146,7 +147,8 @@ fn warn_of_site_lease(before: &Configuration, status: Option<&Status>, name: &st
     }
 }
 
-/// Replaces the text of one of the operator's files. A full disk leaves the old one; owner, mode and links to it stay.
+/// Replaces the text of one of the operator's files atomically, so that a full disk leaves the old text.
+/// Keeps the file's owner and mode, and symbolic links to it.
 fn rewrite(file: &Path, text: &str) -> std::io::Result<()> {
     let file = file.canonicalize()?;
     let old = fs::File::options().write(true).open(&file)?.metadata()?;

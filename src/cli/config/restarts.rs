@@ -1,4 +1,6 @@
-//! Names the units that a new configuration restarts, and the groups that lose them on all machines at once.
+//! Finds the units that a new configuration restarts, and the groups in which all machines would restart a unit at once.
+//!
+//! In a set of machines, `None` stands for all machines that the configuration does not list.
 
 use std::cell::RefCell;
 use std::collections::{BTreeMap, BTreeSet};
@@ -26,7 +28,7 @@ pub(super) struct Restart {
     machines: Vec<String>,
     /// Whether the machines that the configuration does not list restart it too.
     unlisted: bool,
-    /// The groups of several machines of which none is left out; only `all` if that is one.
+    /// The groups of several machines in which every machine restarts the unit; just `all` if the whole fabric does.
     groups: Vec<String>,
 }
 
@@ -150,8 +152,9 @@ struct StoredImages<'a> {
 #[derive(Clone)]
 enum Content {
     Root(SharedImage, Os),
-    /// The image's root is not here, so a skeleton stands in for the root.
+    /// The image's root cannot be opened here, so a minimal root from `skeleton.rs` stands in for it.
     Unknown,
+    /// A third-party image, whose machines run no node.
     Foreign,
 }
 

@@ -1,17 +1,18 @@
-//! What a node tells the client of a machine besides its address: all that a boot script would put on the kernel command line.
+//! Encodes and decodes the *grant*: the network settings that a node sends to a machine's DHCPv6 client with the address.
+//! A boot script would put the same settings on the kernel command line.
 //!
-//! It travels as boot parameters (RFC 5970 §3.2), each `KEY=VALUE`. A client skips the keys that it does not know.
+//! The grant is sent as boot parameters (RFC 5970 §3.2), each `KEY=VALUE`. A client skips the keys that it does not know.
 
 use std::net::{Ipv4Addr, Ipv6Addr};
 
 use super::message::{counted, items};
 
-/// The network of a machine.
+/// The network settings of a machine.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Grant {
     /// The node that has answered.
     pub server: Ipv6Addr,
-    /// The prefix length of the machine's number.
+    /// The prefix length of the machine's IPv4 address, which the machine has even in a fabric without IPv4.
     pub bits: u8,
     /// Whether the fabric uses IPv4 too.
     pub has_ipv4: bool,

@@ -40,7 +40,7 @@ impl<'a> Options<'a> {
     }
 }
 
-/// An association for addresses.
+/// An identity association (`IA_NA`): the option in which a client requests an address and a server leases it.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) struct Association {
     pub(super) id: [u8; 4],
@@ -78,7 +78,7 @@ pub(super) fn items(mut list: &[u8]) -> impl Iterator<Item = &[u8]> {
     })
 }
 
-/// Encodes one item of such a list.
+/// Prefixes `item` with its length in two bytes.
 pub(super) fn counted(item: &[u8]) -> Vec<u8> {
     [&length_field(item.len()).to_be_bytes()[..], item].concat()
 }

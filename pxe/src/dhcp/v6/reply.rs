@@ -33,7 +33,8 @@ pub(in crate::dhcp) enum Answer<'a> {
     Done,
 }
 
-/// Encodes the reply to `request` for its sender. The client of a machine gets the `grant` too.
+/// Encodes the reply to `request`, wrapped for each relay that it has passed.
+/// `grant` holds further network settings for bootfabric's own client on a machine.
 pub(in crate::dhcp) fn write(
     request: &Request,
     fabric: FabricId,
@@ -86,7 +87,7 @@ fn push_boot_file(message: &mut Vec<u8>, request: &Request, url: &str) {
     }
 }
 
-/// Encodes the association that refuses an address (RFC 8415 §18.3.2). One that is in use ends at once (§18.3.4).
+/// Encodes the `IA_NA` that refuses an address (RFC 8415 §18.3.2). An address in use gets a lifetime of zero (§18.3.4).
 fn refusal(request: &Request, id: [u8; 4], why: &str) -> Vec<u8> {
     let in_use = request.address().filter(|_| request.kind != MessageType::Request);
     let mut value = Association { id, lease: in_use.map(|address| (address, Duration::ZERO)) }.encode();

@@ -1,6 +1,6 @@
-//! Decodes the message of a client, with the relays that it has passed, and translates it for the core.
+//! Decodes a client's DHCPv6 message, with the relays that it has passed, and translates it to DHCPv4 for the DHCP core.
 //!
-//! A client is known by its Ethernet address, as with IPv4. Its DUID changes between firmware and iPXE, and may be the
+//! A client is identified by its MAC address, as with IPv4. Its DUID changes between firmware and iPXE, and may be the
 //! same on many machines.
 
 use std::net::{Ipv6Addr, SocketAddrV6};
@@ -80,7 +80,7 @@ pub struct Request {
     pub(super) vendor_class: Option<([u8; 4], Vec<u8>)>,
     user_class: Vec<u8>,
     architectures: Vec<u8>,
-    /// The one next to the client first.
+    /// The relays that the message has passed, the one next to the client first.
     pub(super) relays: Vec<Relay>,
 }
 
@@ -154,7 +154,7 @@ impl Request {
         from
     }
 
-    /// Returns the Ethernet address of the client, if anything shows it.
+    /// Returns the client's MAC address: from the frame, the relay's option, an EUI-64 address or the DUID, in this order.
     pub(in crate::dhcp) fn mac(&self, sender: Sender) -> Option<[u8; 6]> {
         if let Sender::Client(client) = sender {
             return Some(client.mac);

@@ -1,7 +1,8 @@
 //! Sends and receives the messages of a [client](super::client::Client).
 //!
-//! It uses a packet socket. So it need not wait until the kernel has tested its link-local address, a firewall drops no
-//! reply, and the node's own server never receives it. It needs no runtime, because PID 1 has none.
+//! The client uses a packet socket. So it need not wait for duplicate address detection of its link-local address, a
+//! firewall drops no reply, and the node's own server never receives the client's messages. The socket works without a
+//! tokio runtime, because PID 1 has none.
 
 use std::io;
 use std::os::fd::{AsFd, OwnedFd};
@@ -51,7 +52,7 @@ impl ClientSocket {
         receive_from(&self.frames)
     }
 
-    /// Waits for such a message, in a tokio runtime. Cancel safe.
+    /// Waits for a message to port 546, which may be for another client. Needs a tokio runtime. Cancel safe.
     ///
     /// # Errors
     /// If the interface has gone down.

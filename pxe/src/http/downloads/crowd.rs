@@ -22,7 +22,7 @@ const FIRST_STAGE: u64 = 22_000_000;
 const SCRIPT_PEERS: usize = 5;
 const WAIT: u64 = 2;
 
-/// The machines.
+/// The parameters of a simulation in which many machines boot at once.
 #[derive(Clone, Copy)]
 struct Crowd {
     machines: u32,
@@ -135,7 +135,7 @@ async fn run(crowd: Crowd) -> Duration {
     began.elapsed()
 }
 
-/// Computes the time of all generations. Each multiplies the number of servers by (slots per server + 1).
+/// Computes the ideal time if machines boot in rounds. Each round multiplies the servers by (slots per server + 1).
 fn bound(machines: u32) -> Duration {
     let generations = (f64::from(machines).ln() / (1.0 + LEAST_SLOTS as f64).ln()).ceil();
     let download = (LEAST_SLOTS as u64 * (KERNEL + FIRST_STAGE)) as f64 / GIGABIT.link as f64;

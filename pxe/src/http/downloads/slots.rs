@@ -1,6 +1,10 @@
 //! Decides, without I/O, which large downloads of one service run, wait and pause.
 //!
-//! The HTTP service and the simulator of a cold start both drive it. Never owns: a clock, a lock, a connection.
+//! A *slot* is the permit for one large download. The downloads of boot scripts are also *paced*: only as many send at
+//! once as it takes to fill the link. That number is the *window* (`window.rs`). Each address has a *quota* of downloads
+//! at full priority, and ranks lower for each further quota that it uses up.
+//!
+//! The HTTP service and the simulator of a cold start both drive this module. It owns no clock, lock or connection.
 
 use std::collections::{BTreeMap, BTreeSet, HashMap, VecDeque};
 use std::net::IpAddr;
@@ -15,8 +19,8 @@ use crate::http::target::field;
 pub const LONGEST_WAIT: Duration = Duration::from_secs(25);
 /// Longest wait of UEFI HTTP boot, which gives up after 5 s (EDK2 `PcdHttpIoTimeout`).
 pub(super) const FIRMWARE_WAIT: Duration = Duration::from_secs(3);
-/// Slots unless the window is wider, also for downloads that cannot be paced. On a gigabit link each is still as fast as
-/// firmware can take it, and the first machines serve others sooner than if all downloaded together.
+/// Number of slots, for paced and unpaced downloads, unless the window is wider. On a gigabit link each download is still
+/// as fast as firmware can receive, and the first machines serve others sooner than if all downloaded together.
 pub const LEAST_SLOTS: usize = 8;
 /// Clients that may wait at once: five switches of 48 ports.
 const MAX_WAITING: usize = 256;
@@ -76,7 +80,7 @@ pub enum Part {
 /// A paced download that has a slot.
 #[derive(Debug)]
 struct Paced {
-    /// The first ones send. The number counts admissions.
+    /// The file, and the sequence number of the admission. The downloads that sort first may send.
     order: (Part, u64),
     has_paused: bool,
 }
@@ -87,8 +91,11 @@ pub type Priority = (usize, u64, u64);
 
 #[derive(Debug)]
 struct FirstRequest {
+    /// The sequence number of the first request.
     number: u64,
+    /// The time of the latest request.
     last: Instant,
+    /// The downloads admitted since the first request.
     files: u8,
 }
 
@@ -155,14 +162,14 @@ impl<W> Slots<W> {
         admitted
     }
 
-    /// Answers a request from an address that has used up so many `quotas`.
+    /// Admits, queues or refuses a request. `quotas` is the number of quotas that its address has used up.
     pub fn enter(&mut self, now: Instant, quotas: usize, ask: DownloadRequest, waiter: W) -> Entry {
         let priority = self.priority(quotas, ask.client, now);
         // The script tries its other peers, which may have a free link. If none has, its next round waits at one of them.
         if ask.part == Some(Part::Kernel) && ask.max_wait.is_zero() && self.window.is_shared() {
             return Entry::Refused;
         }
-        // No client waits that could have a slot.
+        // This does not jump the queue: `advance` has already admitted every waiting client that could have a slot.
         if self.fits(&ask) && (self.has_free_slot() || self.take_over(now, priority)) {
             self.begin(priority, ask);
             return Entry::Admitted(priority);
@@ -220,6 +227,7 @@ impl<W> Slots<W> {
         ask.part != Some(Part::Kernel) || self.paced.len() + self.reserved.len() < self.window.width()
     }
 
+    /// Numbers a request and returns its sort key. Remembers a client's first request, so that a retry keeps its position.
     fn priority(&mut self, quotas: usize, client: IpAddr, now: Instant) -> Priority {
         self.requests += 1;
         let number = self.requests;

@@ -1,13 +1,15 @@
 //! Finds how many machines a node should send to at once: as few as fill its link.
 //!
-//! On a slow link one download fills it, and the first machine serves others while the second one still loads. Slow
+//! The *window* is the number of paced downloads, those of boot scripts, that may send at once.
+//!
+//! One download fills a slow link, and the first machine serves others while the second one still loads. Slow
 //! firmware on a fast link needs many. The window doubles while that raises the rate of all bytes sent, and halves while
 //! that does not lower it. A stalled client lowers the rate, so the window widens past it. A link that has shown itself
 //! to be fast keeps a wide window, because other traffic blurs the measurements. On such a link the window quadruples
 //! while each download is as fast as before.
 //!
-//! The window is the number of paced downloads, those of boot scripts, that may send at once. A trial changes the window
-//! for one measurement and compares the rates. This module does no I/O: it takes the time and two byte counters.
+//! A *trial* changes the window for one measurement and compares the rates. A *rest* is the time between two trials.
+//! This module does no I/O: its input is the time and two byte counters.
 
 use std::time::{Duration, Instant};
 
@@ -156,8 +158,8 @@ impl Window {
     }
 }
 
-/// Whether each added download brought at least half the rate of an earlier one, and all more than noise.
-/// Takes pairs of width and rate.
+/// Whether a wider window has paid off. Each argument is a width with the rates measured at that width.
+/// Each added download must bring half the rate of an earlier one, and the total must rise by more than noise (a sixth).
 fn is_gain((few, before): (usize, Sent), (many, after): (usize, Sent)) -> bool {
     let expected = before.paced * many.saturating_sub(few) as u128 / few as u128;
     before.paced == 0 || after.all >= before.all + (expected / 2).max(before.all / 6)

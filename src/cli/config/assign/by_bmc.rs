@@ -180,11 +180,13 @@ impl UnknownHostWatch<'_> {
         let mut machines = status.context("--power-on needs the node on this computer")?.machines;
         // The configuration may know a machine by its UUID.
         machines.retain(|machine| !self.identified.contains(machine.name.as_str()));
+        // `take` uses up one name for each machine. Only the MAC addresses matter here, so the names are dummies.
         self.waiting.names = vec![String::new(); machines.len()];
         Ok(self.waiting.take(machines, time.elapsed().as_secs()).into_iter().map(|(_, mac)| mac).collect())
     }
 
-    /// Waits for the one machine that was powered on at `time`.
+    /// Waits for the one machine that was powered on at `time`, and returns its MAC address.
+    /// The inner error fails only this machine. The outer one ends the command.
     fn wait(&mut self, time: Instant, within: Duration) -> anyhow::Result<Result<String, Failure>> {
         wait::until(&self.target.node, |_| {
             let why = match self.new_since(time)?.as_slice() {
