@@ -2,8 +2,8 @@
 //!
 //! The server uses the node's Ed25519 key as a raw public key (RFC 7250). The client accepts only the key that the peer
 //! proved on its swarm connection. There are no certificates, so nothing expires, and neither names nor clocks are
-//! needed. The client authenticates itself with a bulk token in its requests. Sessions are not resumed, because a
-//! connection serves many requests.
+//! needed. The client authenticates itself in its requests with a *bulk token*, which the server issued to it for fetching
+//! blobs. Sessions are not resumed, because a connection serves many requests.
 //!
 //! The same key also signs in Noise and members' descriptions. Each use has its own prefix (RFC 8446 section 4.4.3 for
 //! TLS), so that a signature cannot be reused elsewhere.

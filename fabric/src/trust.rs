@@ -2,7 +2,8 @@
 //!
 //! The identity of a fabric is its trust root, an Ed25519 public key. The root key grants operator keys, and operator
 //! keys sign statements ([`Release`], [`Settings`], [`Head`]). Each signed statement contains the grant of its
-//! operator key, so that a node needs only the trust root to verify it: no list of operators, no clock, no name server.
+//! operator key: a certificate that the root key has signed. So a node needs only the trust root to verify a statement: no
+//! list of operators, no clock, no name server.
 //! Statements are stored and passed on as the bytes that were received, and never encoded again.
 //!
 //! This module owns keys and their files ([`KeyDir`]), envelopes ([`Signed`]) and statements. It never touches the

@@ -50,7 +50,7 @@ pub fn check() -> std::result::Result<(), Vec<Missing>> {
     if missing.is_empty() { Ok(()) } else { Err(missing) }
 }
 
-/// Returns the part of what [`check`] misses that only virtual machines need.
+/// Returns the missing programs and files that only virtual machines need. [`check`] includes them.
 #[must_use]
 pub fn missing_for_machines() -> Vec<Missing> {
     let mut missing = missing(&[(QEMU, "machines", "qemu-system-x86")]);

@@ -22,6 +22,7 @@ pub struct Host(Arc<Inner>);
 
 struct Inner {
     name: String,
+    /// The stem of the host's file names: its name, with a suffix such as `+2` if the name was used before.
     stem: String,
     mac: Mac,
     shared: Arc<Shared>,

@@ -1,6 +1,6 @@
-//! Admission to a fabric.
+//! Admits only members to a fabric, by a handshake on each new connection.
 //!
-//! Only members can connect. After Noise has proved the keys, and before Yamux carries anything else, both ends exchange
+//! After Noise has proved the keys, and before Yamux carries anything else, both ends exchange
 //! their memberships, and check the other's. A membership is a signed [head](crate::heads), or a
 //! [voucher](crate::trust::Voucher). Before that there is no `identify` and no stream. An unknown host is told to wait,
 //! and listed for an operator.
@@ -12,6 +12,8 @@
 //! | [`message`], [`handshake`] | the messages, their order and framing |
 //! | [`upgrade`] | the handshake as a step of libp2p's connection set-up |
 //! | [`token`] | bulk tokens |
+//!
+//! A *core* is a state machine without I/O. *Bulk* means the transfer of blobs.
 //!
 //! Memberships do not expire. The highest generation of a name counts. Peers compare their heads when they connect, so
 //! a node soon knows every withdrawal that its peers know. Each end gives the other a random token for its blobs, which

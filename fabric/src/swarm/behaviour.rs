@@ -3,6 +3,7 @@
 //! The transport is TCP, Noise and Yamux, in a private fabric with [`admission`](super::admission) before Yamux. The
 //! behaviours are identify (tells fabrics and versions apart), our own streams, and limits on connections. There is no
 //! Kademlia, which would connect all nodes to all others, and no libp2p ping: [`watch`](super::watch) costs less.
+//! The *channel* is the long-lived stream on which two peers exchange their messages.
 
 #![expect(unreachable_code, reason = "libp2p derives a conversion for `limits`, which has no events")]
 

@@ -33,12 +33,13 @@ const READ: usize = 256 * 1024;
 const STALL: Duration = Duration::from_secs(5);
 /// The client gives up if fewer than [`MIN_PROGRESS`] bytes arrive in this time.
 pub(super) const WINDOW: Duration = Duration::from_secs(3);
-/// Fewest bytes in that time: a tenth of the rate on the slowest machine over a loaded gigabit link shared by hundreds.
+/// Fewest bytes per `WINDOW`: a tenth of the rate on the slowest machine over a loaded gigabit link shared by hundreds.
 const MIN_PROGRESS: usize = 16 * 1024;
 /// Pause before a busy peer is asked again.
 const RETRY_AFTER: Duration = Duration::from_millis(300);
 
 const REQUEST_LEN: usize = 48;
+// The status byte of the server's answer.
 const HELD: u8 = 0;
 const NOT_HELD: u8 = 1;
 const BUSY: u8 = 2;

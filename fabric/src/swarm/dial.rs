@@ -2,15 +2,17 @@
 //!
 //! Addresses come from the operator or the boot script (first peers), from members and from mDNS. While there are fewer
 //! peers than wanted, the policy dials known addresses in an order that differs from node to node without randomness:
-//! by the hash of (own node id, address). Between two nodes the newcomer dials at once: it got the address in the
-//! member list of a peer that it dialled. The other one learns of the newcomer by news and waits for [`YIELD`], or
-//! twice as long if its id is higher. After failures the pauses grow for each address.
+//! by the hash of (own node id, address). Each address has an exponential backoff after failures.
+//!
+//! Two nodes should not dial each other at the same time. So the newcomer dials at once: it got the address in the member
+//! list of a peer that it dialled. The older node learns of the newcomer by gossip (*news*) and waits for [`YIELD`], or
+//! twice as long if its id is higher.
 //!
 //! Inbound peers cannot take all places: the node [always dials some peers itself](MIN_DIALLED_PART), from
 //! as many IP addresses as possible. So one machine with many keys cannot eclipse it.
 //!
-//! Nodes of the same rack are counted apart: a node wants [nearly all of them](rack_degree), so that the rack imports each
-//! chunk once, and at least half of its usual number of peers elsewhere.
+//! Nodes of the same rack (*mates*) are counted separately: a node wants [nearly all of them](rack_degree), so that the rack
+//! imports each chunk once, and at least half of its usual number of peers elsewhere.
 //!
 //! Two kinds of dials happen however many peers there are: to this node's successor in the ring of ids, and now and then
 //! to the address of a member that is gone, so that the parts of a split fabric [find each other](DialPolicy::reunite).
@@ -33,7 +35,7 @@ const MIN_DIALLED_PART: usize = 4;
 const MOST_SOUGHT: usize = 128;
 /// Peers by which the number wanted grows each time that no peer has the needed content.
 const SOUGHT: usize = 16;
-/// How long the higher number is wanted; the next request for more peers comes much earlier.
+/// How long `seek` raises the number of peers wanted; the next request for more peers comes much earlier.
 const SEEKING: Duration = Duration::from_secs(10);
 /// Most addresses known: there is no time to try those of all members.
 pub(crate) const MAX_ADDRESSES: usize = 1024;
@@ -53,7 +55,7 @@ const BACK_OFF: Duration = Duration::from_millis(500);
 /// Longest pause between dials of a first peer, which may be switched on later.
 const LONGEST_BACK_OFF: Duration = Duration::from_secs(30);
 /// Pause while this node waits for an operator to admit it.
-/// An admitted machine is dialled, so this only keeps it listed.
+/// A member dials the node as soon as it is admitted, so these retries only keep the node on the waiting list.
 const WAIT: Duration = Duration::from_secs(10);
 /// Pause after another fabric, or another program, was found at an address.
 const FOREIGN_PAUSE: Duration = Duration::from_secs(600);
@@ -74,7 +76,7 @@ pub(crate) fn degree_elsewhere(degree: usize, mates: usize) -> usize {
     degree - mates.min(degree / 2)
 }
 
-/// A number for each side: nodes elsewhere, then those of this node's rack.
+/// Two counts of nodes: `[in other racks, in this node's rack]`. Indexed by `usize::from(mate)`.
 type BySide = [usize; 2];
 
 /// Where an address comes from.
@@ -93,7 +95,9 @@ pub(crate) enum Source {
 
 #[derive(Debug)]
 struct Address {
+    /// Whether the address is that of a first peer (`Source::First`).
     first: bool,
+    /// Whether the address last came from `Source::Unknown`.
     is_unknown: bool,
     /// Whether the node at this address is in this node's rack.
     mate: bool,
@@ -164,8 +168,9 @@ impl DialPolicy {
         }
     }
 
-    /// Now and then dials a first peer or a member that is not live. In a fabric of more `members`, each does so less often.
-    /// It needs no timer: a node with peers wakes as often as this is due. Returns whether it has chosen an address.
+    /// Now and then schedules a dial to a *lost* address: that of a first peer or of a member that is not live.
+    /// The more `members` there are, the less often each node does so. Returns whether an address was chosen.
+    /// No timer is needed: a node with peers wakes at least as often as this is due.
     pub(crate) fn reunite(&mut self, members: usize, is_live: impl Fn(NodeId) -> bool, now: Instant) -> bool {
         if self.reunite_at.is_some_and(|at| now < at) {
             return false;
@@ -231,8 +236,8 @@ impl DialPolicy {
         );
     }
 
-    /// Finds room for an address. If the table is full, it evicts an entry of an IP address with more entries than `newcomer`.
-    /// Failing that, it keeps those that come first in this node's `order`, so that nodes know different members.
+    /// Finds room for an address; false if there is none. A full table evicts an entry of an IP address with more entries than
+    /// `newcomer`. Failing that, it keeps the addresses with the lowest `order`, so that nodes know different members.
     fn make_room(&mut self, newcomer: IpAddr, order: u64, is_needed: bool) -> bool {
         if self.addresses.len() < MAX_ADDRESSES {
             return true;

@@ -1,4 +1,7 @@
-//! The driver: the task that owns the libp2p swarm and the cores.
+//! The driver: the task that owns the libp2p swarm and the *cores*, which are state machines without I/O.
+//!
+//! A *session* is the task that exchanges frames with one node. Its first frame is the *greeting*, with the sender's signed
+//! *description* of itself. A *twin* is another running node with this node's key. An *open* fabric admits every node.
 //!
 //! It waits for the first of: a libp2p event, a command, a frame from a session, the end of a session or of a serving
 //! task, a finding of mDNS, room in the channel of events, a deadline of a core, shutdown. It handles each without waiting. While
@@ -57,7 +60,7 @@ pub(super) use start::start;
 pub(super) const LONGEST_SLEEP: Duration = Duration::from_secs(20);
 /// Frames that may wait for the driver.
 const FRAMES: usize = 256;
-/// Further frames that the driver handles before it looks for what is due, which visits every peer and member.
+/// Most extra frames handled in one pass of the loop. Each pass checks the deadlines, which visits every peer and member.
 const FRAMES_AT_ONCE: usize = 32;
 /// Time for peers to receive the goodbye at shutdown.
 const FAREWELL: Duration = Duration::from_secs(1);
@@ -70,6 +73,7 @@ struct Connection {
     /// The address that this node dialled, if it did.
     dialled: Option<SocketAddr>,
     session: Option<SessionId>,
+    /// When the connection is closed unless its greeting has been accepted.
     greet_by: Instant,
 }
 
@@ -88,8 +92,9 @@ struct ConnectedPeer {
     connection: ConnectionId,
     link: Arc<Link>,
     place: PeerConnection,
-    /// Limits the descriptions that it sends in lists, and those in news that must be verified.
+    /// Rate limit for the descriptions in the peer's member lists.
     list_pace: TokenBucket,
+    /// Rate limit for the descriptions in the peer's gossip whose signature must be verified.
     news_pace: TokenBucket,
 }
 
@@ -159,13 +164,14 @@ struct Replication {
 
 /// Deadlines of the driver itself; the cores have their own.
 struct Timers {
-    /// When the description is renewed for members that are no peers.
+    /// When to check next whether this node must renew its description, so that other members do not let it expire.
     refresh_at: Instant,
+    /// When to send the changed list of this node's peers to all peers.
     neighbours_at: Option<Instant>,
     /// When the list of members may be published again.
     members_at: Instant,
     mdns_at: Option<Instant>,
-    /// The time in suspend by which the records have aged.
+    /// The computer's total time in suspend that is already accounted for in the ages of the records.
     suspended: Duration,
     /// The topic whose records a suspend removes.
     forgotten_after_suspend: Option<u8>,

@@ -1,8 +1,9 @@
 //! Shares bounded tables among addresses, so that one machine with many keys cannot keep the others out.
 //!
-//! Two rules. Permits that become free within seconds (handshakes, requests) are [`Permits`]: an address may take as many
-//! as are still free, so half of them at most, and others always find some. Long-lived entries (peers, known addresses)
-//! are replaced: a newcomer takes the place of an entry whose address [has more](eviction_victim) than its own.
+//! - Short-lived slots (handshakes, requests) are [`Permits`]. An address gets one only while it holds fewer than are
+//!   free. So it holds half of them at most, and other addresses always find some.
+//! - Long-lived entries (peers, known addresses) are evicted: a newcomer replaces an entry of an address that
+//!   [has more entries](eviction_victim) than the newcomer's address.
 
 use std::collections::BTreeMap;
 use std::net::{IpAddr, Ipv6Addr};
@@ -13,7 +14,8 @@ use tokio::sync::Notify;
 
 /// Returns the address whose share a peer uses.
 ///
-/// One host can use any address of its /64. So those count as one, except for the low 32 bits, which number the machines.
+/// One host can use any address of its IPv6 /64, so the whole /64 counts as one address. The exception is an address whose
+/// interface id uses only the low 32 bits, as those of the fabric's machines do: it counts on its own.
 /// The crate `pxe` has the same rule for clients.
 pub(crate) fn counted_as(peer: IpAddr) -> IpAddr {
     match peer {
@@ -57,7 +59,7 @@ impl Permits {
         Self { max, shared: Arc::default() }
     }
 
-    /// Takes a permit for `address`, unless it has as many as are free.
+    /// Takes a permit for `address`; `None` if the address already holds at least as many permits as are free.
     pub(crate) fn take(&self, address: IpAddr) -> Option<Permit> {
         let address = counted_as(address);
         let mut taken = self.shared.taken.lock();

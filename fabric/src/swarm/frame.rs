@@ -1,4 +1,4 @@
-//! The frames on the channel between two peers.
+//! Encodes and decodes the frames on the *channel*, the long-lived stream between two peers.
 //!
 //! A frame is its length (32 bit, big endian, excluding this field), its kind (8 bit) and its body in the crate's
 //! encoding.
@@ -64,9 +64,12 @@ pub(crate) enum Goodbye {
 pub(crate) enum Frame {
     Ping(TableDigests),
     Pong,
+    /// Asks the receiver to check a node that does not answer the sender.
     Suspect(NodeId),
     Goodbye(Goodbye),
+    /// The descriptions of members that answer a `Hello`.
     Members(Vec<SignedMember>),
+    /// The sender's peers.
     Neighbours(BTreeSet<NodeId>),
     Heads(replicate::Message<Vec<u8>>),
     Records(replicate::Message<Batch>),

@@ -1,7 +1,7 @@
 //! The interface of a running swarm.
 //!
 //! Queries are answered from shared state where possible; everything else is a command to the driver over a bounded
-//! channel.
+//! channel. The *driver* is the task that owns the swarm. A record's *topic* is a number for its kind.
 
 use std::collections::{BTreeMap, BTreeSet, HashMap, HashSet, VecDeque};
 use std::iter;
@@ -299,7 +299,7 @@ impl SwarmHandle {
         merged
     }
 
-    /// Takes a [presented](Heads::present) voucher of this node, and joins with it.
+    /// Stores a [presented](Heads::present) voucher of this node, and joins the fabric with it.
     ///
     /// # Errors
     /// [`HeadError`] if the voucher does not count.
@@ -328,7 +328,7 @@ impl SwarmHandle {
         self.put_drafts(records.into_iter().map(Draft::from).collect()).await
     }
 
-    /// Replicates records in this node's name, which give way to their successors when this node is dead.
+    /// Replicates records in this node's name that other nodes' records can replace once this node is dead.
     ///
     /// # Errors
     /// As [`Self::put_records`].
@@ -382,7 +382,7 @@ impl SwarmHandle {
         self.ask(Command::HasAllRecords).await.unwrap_or(false)
     }
 
-    /// Sets the order in which a full table evicts the topics of an author. Other topics go first, the highest first.
+    /// Sets the order in which a full table evicts an author's topics. Unlisted topics are evicted first, the highest first.
     /// Records of the last topic stay unless they fill a quarter of the table. All nodes must set the same order.
     pub async fn set_eviction_order(&self, topics: Vec<u8>) {
         let _ = self.commands.send(Command::EvictionOrder(topics)).await;
@@ -408,7 +408,8 @@ impl SwarmHandle {
         let _ = self.commands.send(Command::Dial(address)).await;
     }
 
-    /// Dials an address once, at once and beside all other dials, and does not remember it. The caller limits the rate.
+    /// Dials an address once, immediately and outside the dial policy's limits.
+    /// The address is not remembered. The caller limits the rate.
     pub async fn try_address(&self, address: SocketAddr) {
         let _ = self.commands.send(Command::TryAddress(address)).await;
     }
@@ -450,7 +451,7 @@ impl SwarmHandle {
         self.shared.admission.as_ref()?.access(peer)
     }
 
-    /// Returns the connected peer that got `token` from this node. Takes the same time for every token.
+    /// Returns the connected peer that got `token` from this node. Compares the tokens in constant time.
     #[must_use]
     pub fn holder_of(&self, token: &BulkToken) -> Option<NodeId> {
         self.shared.admission.as_ref()?.holder(token)

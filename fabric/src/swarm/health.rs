@@ -11,7 +11,7 @@ const NORMAL: Duration = Duration::from_millis(50);
 const WAKE_UPS: u32 = 10;
 /// Most time that is added to a timeout.
 const LONGEST_GRACE: Duration = Duration::from_secs(30);
-/// Time in which the grace halves.
+/// Time in which the *grace*, the time added to timeouts, halves.
 const HALF_LIFE: Duration = Duration::from_secs(10);
 
 #[derive(Debug)]
@@ -25,7 +25,7 @@ impl Health {
         Self { grace: Duration::ZERO, since: now }
     }
 
-    /// Notes that the node runs so much after its deadline. Returns the time to add to its timeouts.
+    /// Notes that the node woke up `delay` after its deadline. Returns the time to add to its timeouts.
     pub(super) fn update(&mut self, delay: Duration, now: Instant) -> Duration {
         let halvings = now.duration_since(self.since).as_secs() / HALF_LIFE.as_secs();
         if halvings > 0 {

@@ -104,7 +104,7 @@ async fn run(
     }
 }
 
-/// Returns the part of [`STAGGER`] of this node. Each answer restarts the timers of all nodes, so with equal intervals
+/// Returns this node's jitter, at most [`STAGGER`]. Each answer restarts the timers of all nodes, so with equal intervals
 /// many would ask at once, and all would answer each of them.
 fn stagger(local: PeerId) -> Duration {
     let part = local.to_bytes().last_chunk().map_or(0, |bytes| u16::from_be_bytes(*bytes));

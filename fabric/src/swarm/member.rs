@@ -56,7 +56,7 @@ pub struct MemberInfo {
     pub release: Option<ObjectId>,
     /// Memory that the node offers for content which it does not need itself (MiB).
     pub spare_mib: u32,
-    /// What the node keeps; `None` if its program does not say that. In the signed form this field follows the presence.
+    /// The content that the node keeps; `None` if its program does not report it. In the signed form this follows `Presence`.
     #[serde(skip)]
     pub keeping: Option<RetentionInfo>,
     /// The node's IPv6 address. In the signed form this field follows `keeping`.
@@ -156,7 +156,7 @@ impl MemberInfo {
         }
     }
 
-    /// Returns its location for the exchange, as seen from a node in `rack`.
+    /// Returns the member's location as seen from a node in `rack`, for the exchange of chunks.
     ///
     /// Nodes without a rack count as outside of every rack: mostly they are operators' computers, from which each rack
     /// should fetch one copy. For a node that has no rack itself, nobody is far.
@@ -247,7 +247,7 @@ impl Revision {
     }
 }
 
-/// How a node shows that it lives. One byte after the [`MemberInfo`] says so.
+/// Whether a node is running or has shut down. Encoded as one byte after the [`MemberInfo`].
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Presence {
     /// The node replicates the table of members, and refutes suspicions.
@@ -299,7 +299,7 @@ impl Description {
         Arc::new(Self { info, revision, presence, signed, digest })
     }
 
-    /// Whether the node's predecessor in the ring of ids checks that the node lives. It needs an address to dial.
+    /// Whether the node's predecessor in the ring of ids checks that the node lives, which requires an address to dial.
     pub(crate) fn is_watched(&self) -> bool {
         self.info.swarm_address().is_some()
     }

@@ -208,8 +208,8 @@ impl Members {
         self.expiries.first().map(|(at, _)| *at)
     }
 
-    /// Declares members dead, and forgets dead ones, whose time has come. Returns whether one has died.
-    /// A connection renews a description.
+    /// Handles expired entries: declares live members dead, and forgets dead ones. Returns whether a member has died.
+    /// The entry of an unwatched member is renewed instead while that member is a peer.
     pub(crate) fn expire_due(&mut self, is_peer: impl Fn(NodeId) -> bool, now: Instant) -> bool {
         let live = self.live;
         while let Some(&(_, node)) = self.expiries.first().filter(|(at, _)| *at <= now) {
@@ -249,8 +249,8 @@ impl Members {
         let state = match *state {
             _ if has_left => State::Dead,
             _ if is_hearsay => State::Suspect,
-            // A suspect either refutes or dies. Until then, a suspicion must not bring the member back to life,
-            // or give the member more time on a node that has just joined.
+            // A suspect that is unknown or dead here counts as dead until it refutes. A suspicion must not bring the member
+            // back to life, or give it more time on a node that has just joined.
             State::Suspect if !was_live => State::Dead,
             state => state,
         };

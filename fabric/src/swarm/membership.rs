@@ -1,7 +1,7 @@
 //! Keeps the list of live members, and decides whom to dial.
 //!
 //! This module joins the [table of members](super::members), the [watch](super::watch) over the peers, and the
-//! [dial policy](super::dial). Each node answers for the member that follows it in the ring of ids, its successor: the
+//! [dial policy](super::dial). Each node monitors the member that follows it in the ring of sorted ids, its *successor*: the
 //! node stays connected to the successor, and suspects the successor when the connection breaks or cannot be made.
 //! So every member has a watcher, also after many have died together, and a node at rest sends one ping at a time,
 //! however large the fabric is.
@@ -24,9 +24,9 @@ use crate::id::NodeId;
 
 /// How long a peer has to connect again before it is suspected.
 const RECONNECT: Duration = Duration::from_secs(1);
-/// How long a successor has to become a peer. The dial may wait two seconds for it to dial first.
+/// How long a successor has to become a peer. This node may delay its dial by two seconds, in case the successor dials first.
 const PROBE_TIMEOUT: Duration = Duration::from_secs(6);
-/// Factor by which more successors are tried at once after each failure, and the most.
+/// After each failure, `WIDENING` times as many successors are dialled at once, up to `MAX_PROBES`.
 const WIDENING: usize = 4;
 const MAX_PROBES: usize = 64;
 /// Pauses before a successor is tried again that lives, but cannot be a peer. They double.
@@ -59,7 +59,7 @@ pub(crate) enum DisconnectReason {
     Full,
 }
 
-/// A member whose connection broke. It does not count as live here, although others may still believe in it.
+/// A member whose connection broke. It does not count as live here, although other nodes may still list it as alive.
 #[derive(Debug)]
 struct LostMember {
     revision: Revision,
@@ -73,6 +73,7 @@ struct SuccessorSearch {
     probes: BTreeMap<NodeId, Instant>,
     /// The successors that this search has suspected.
     suspected: BTreeSet<NodeId>,
+    /// How many successors are dialled at once.
     width: usize,
     pause: Duration,
     /// The successor that cannot be a peer, and when it is tried again.
@@ -110,7 +111,7 @@ impl SuccessorSearch {
 #[derive(Debug)]
 pub(crate) struct Membership {
     dial: DialPolicy,
-    /// The deadline of the dial policy, unless that has changed. Finding it takes a look at each address.
+    /// The cached deadline of the dial policy; stale if `is_dial_changed`. Computing it visits every address.
     dial_at: Option<Instant>,
     is_dial_changed: bool,
     pub(crate) watch: Watch,
@@ -176,8 +177,8 @@ impl Membership {
         self.table().to_exceed().unwrap_or(self.own().revision).next()
     }
 
-    /// Returns the descriptions to send to a node that has greeted this one. If this node `is_full`, it turns the other
-    /// away before that can pull the table, so the list has a sample of the live members.
+    /// Returns the descriptions to send to a node that has greeted this one. If this node `is_full`, it disconnects the
+    /// newcomer before the newcomer can pull the table, so the list then contains a sample of the live members.
     /// `greeted` is the revision in this node's greeting.
     pub(crate) fn introductions(
         &self,
@@ -263,7 +264,7 @@ impl Membership {
         message: Message<News>,
         now: Instant,
     ) -> Vec<Action> {
-        // What a newcomer pulls from the peer that it dialled was there before it.
+        // Members that this node pulls from a peer that it dialled were in the fabric before this node.
         let is_older = is_dialled && matches!(message, Message::Pulled(_));
         let actions = self.replica.receive(from, message, now);
         self.carry_out(actions, is_older, now)
@@ -283,7 +284,7 @@ impl Membership {
         true
     }
 
-    /// Notes that this node, which was to run at `due`, does so `now`.
+    /// Notes that this node woke up at `now` for a deadline at `due`. A late wake-up extends its timeouts.
     pub(crate) fn woke(&mut self, due: Instant, now: Instant) {
         self.grace = self.health.update(now.saturating_duration_since(due), now);
         self.watch.set_grace(self.grace);
@@ -382,7 +383,7 @@ impl Membership {
         !self.own().is_watched() && self.table().count() > self.peers.len() + 1
     }
 
-    /// Whether `member` answers for this node, so that it must get a place among the peers.
+    /// Whether `member` precedes this node in the ring more closely than any peer. It then monitors this node, and needs a slot.
     pub(crate) fn is_predecessor(&self, member: &Description) -> bool {
         let me = self.own().info.node;
         let node = member.info.node;
@@ -460,7 +461,7 @@ impl Membership {
         }
     }
 
-    /// Returns the live members that a node can answer for, in the order of the ring.
+    /// Returns the live members that can be monitored, in the order of the ring.
     fn successors(&self) -> impl Iterator<Item = &Entry> {
         self.table().successors().filter(|entry| entry.is_live() && entry.member.is_watched())
     }

@@ -43,6 +43,7 @@ pub(crate) const OPEN: Duration = STALL;
 /// Bytes per read.
 const PIECE: usize = 64 * 1024;
 
+// The status byte of the server's answer.
 const HELD: u8 = 0;
 const NOT_HELD: u8 = 1;
 const BUSY: u8 = 2;

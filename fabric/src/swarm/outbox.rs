@@ -1,7 +1,7 @@
 //! The messages that wait to be sent to one peer.
 //!
-//! There are two queues. *Control* frames (pings, heads, records) are encoded and go first. *Exchange* messages
-//! wait as values, so that they can be merged while a peer is slow: runs join the last message of the same kind about
+//! There are two queues. *Control* frames (pings, heads, records) are encoded and go first. *Exchange* messages (about chunks)
+//! wait unencoded, so that they can be merged while a peer is slow: runs join the last message of the same kind about
 //! the same blob, and a bitfield replaces all earlier messages about the blob's chunks. The order of messages about one
 //! blob stays the same, which is all that the exchange needs. If the queues still exceed their limit, the peer is too
 //! slow and its connection must be closed; it can connect again.
@@ -116,6 +116,7 @@ const HEAD: usize = 40;
 /// Longest encoding of a run (bytes).
 const RUN: usize = 10;
 
+/// Estimates the encoded length of a message (bytes).
 fn cost(message: &Message) -> usize {
     HEAD + match message {
         Message::Bitfield { have, .. } => have.words().len() * 10,

@@ -43,7 +43,7 @@ pub(crate) struct Base {
 }
 
 impl Base {
-    /// Cuts `object`. Ignores bytes beyond the length of an object.
+    /// Cuts `object` into chunks. Ignores the bytes beyond `MAX_OBJECT`.
     pub(crate) fn new(mut object: Bytes) -> Self {
         object.truncate(MAX_OBJECT);
         let mut chunks = Vec::new();
@@ -79,7 +79,7 @@ impl Base {
     }
 }
 
-/// Returns the patch that makes `object` of the base with these `fingerprints`.
+/// Returns the patch that turns the base with these `fingerprints` into `object`.
 pub(crate) fn make(object: &[u8], fingerprints: &[u8]) -> Option<Vec<u8>> {
     let (in_order, _) = fingerprints.as_chunks::<FINGERPRINT>();
     let indexes: HashMap<_, usize> = in_order.iter().zip(0..).collect();

@@ -22,8 +22,8 @@ const SIMULTANEOUS_WITHIN: Duration = Duration::from_secs(5);
 /// Delays before the peers are sent the new set of neighbours, which may change again: in a small fabric, and in a large one.
 const SEND_NEIGHBOURS: [Duration; 2] = [Duration::from_millis(200), Duration::from_secs(10)];
 
-/// Schedules in `at` when the `peers` are sent the changed set of neighbours; an earlier time stays. In a large fabric
-/// each boot changes the set on 32 nodes, and an old set only causes a few more copies of an item.
+/// Sets `at` to when this node tells its peers its changed set of *neighbours* (its peers). An earlier time stays.
+/// A large fabric waits longer: each boot changes the set on 32 nodes, and a stale set only causes a little duplicate gossip.
 pub(super) fn plan_neighbours(at: &mut Option<Instant>, peers: usize, now: Instant) {
     let latest = now + SEND_NEIGHBOURS[usize::from(peers > TARGET_DEGREE)];
     *at = Some(at.map_or(latest, |at| at.min(latest)));
@@ -57,7 +57,7 @@ impl PeerConnection {
     /// Finds a slot for this connection, given the existing `peers`.
     pub(super) fn room(&self, peers: impl Iterator<Item = Self> + Clone, is_predecessor: bool) -> Slot {
         let accepted = peers.filter(|peer| !peer.dialled_by_us);
-        // One machine can make keys for any place in the ring.
+        // One machine can make keys for any place in the ring, so only an address without inbound peers gets an extra slot.
         let own = counted_as(self.address);
         let is_needed = is_predecessor && accepted.clone().all(|peer| counted_as(peer.address) != own);
         let slots = MAX_ACCEPTED + if is_needed { PREDECESSOR_SLOTS } else { 0 };

@@ -2,7 +2,7 @@
 //!
 //! Each node writes records of its own, which map (topic, key) to a value. The record that a node wrote last replaces
 //! its earlier one with the same topic and key on all nodes, whatever the order, repetition or loss of messages. No
-//! node can replace the record of a live one. That of a dead one gives way to its [successor](Succession), so a machine
+//! node can replace another live node's record. A dead node's record is replaced by its [successor](Succession), so a machine
 //! that reboots under a new key leaves nothing behind. The readers of records decide which authors to trust.
 //!
 //! Authors sign their records in batches ([`batch`]). Ages are not signed. Nodes have no common clock, so records carry

@@ -1,4 +1,4 @@
-//! Replicates a table to all nodes.
+//! Replicates a table to all nodes by gossip. A node's *neighbours* are its peers.
 //!
 //! There are three such [tables](Replicated): signed heads, members, and the records of machines. A node sends a new item
 //! to all its neighbours within [`BATCH`]. They pass it on to those of their neighbours that
@@ -7,6 +7,7 @@
 //! well connected neighbours, it passes an item on only to a few, and to its *successor*, the one with the next id in the
 //! ring of ids. When its table has [settled](SETTLE), it sends its digest to a few more.
 //!
+//! A table is divided into *buckets*, each with a *digest* (a hash of its items). These fold into the digest of the table.
 //! Lost items are found by digests, which every greeting and every ping carries: a node whose digest differs *pulls* the
 //! differing buckets, from one neighbour at a time, and from each at most once per [`PULL_AGAIN`]. Pulled items are not
 //! flooded. Instead the node sends its new digest, and its neighbours pull in turn, so that a new node with thirty
@@ -24,7 +25,7 @@ use super::dial::TARGET_DEGREE;
 use crate::digests::Digests;
 use crate::id::{Hash, NodeId};
 
-/// How long a new item waits for others to be sent with: a tenth of the delay of a standby responder.
+/// How long a new item is held back for batching: a tenth of the delay of a standby DHCP responder.
 pub(crate) const BATCH: Duration = Duration::from_millis(5);
 /// Bytes of items in one message, so that it does not delay a ping.
 const MAX_BATCH_LEN: usize = 64 * 1024;
@@ -48,9 +49,9 @@ const NEXT_PART: Duration = Duration::from_millis(50);
 const PULL_ANYWAY: Duration = Duration::from_secs(60);
 /// Well connected neighbours to which a sparse replica passes an item on, besides its successor.
 const FANOUT: usize = 3;
-/// Time without new items after which all nodes have them, unless a dead neighbour has swallowed one.
+/// Time without new items after which all nodes have every item, unless one was sent to a dead neighbour.
 const SETTLE: Duration = Duration::from_millis(500);
-/// Number of neighbours that makes a node well connected: one of them sends it each item, even if most skip it.
+/// Number of neighbours that makes a node *well connected*: it receives each item even if most neighbours skip the node.
 pub(crate) const WELL_CONNECTED: usize = 16;
 /// How often old items are removed.
 const EXPIRE_EVERY: Duration = Duration::from_secs(60);
@@ -327,7 +328,7 @@ impl<T: Replicated> Replica<T> {
         actions
     }
 
-    /// Whether there are neighbours, and this node has had the whole table of each since it connected.
+    /// Whether there are neighbours, and this node has received each one's whole table since they connected.
     pub(crate) fn has_caught_up(&self) -> bool {
         let is_pulled = |node| self.neighbours.get(&node).is_some_and(|neighbour| neighbour.pulled.is_some());
         !self.neighbours.is_empty()
@@ -498,7 +499,7 @@ impl<T: Replicated> Replica<T> {
         )
     }
 
-    /// Chooses among the neighbours that are due in turn, so that those that never answer cannot starve the others.
+    /// Chooses the next due neighbour round-robin, so that neighbours that never answer cannot starve the others.
     fn next_pull(&self, now: Instant) -> Option<NodeId> {
         let due = self.wanted().filter(|(_, at)| at.is_none_or(|at| at <= now)).map(|(node, _)| node);
         due.min_by_key(|node| self.neighbours.get(node).map(|neighbour| neighbour.ticket))

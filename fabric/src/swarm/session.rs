@@ -5,7 +5,8 @@
 //!
 //! - The writer sends the contents of the [`Outbox`], many frames in one write. If the peer accepts nothing for
 //!   [`WRITE_STALL`], the session ends.
-//! - The reader passes messages of the exchange to the exchange, and other frames to the driver, over bounded channels.
+//! - The reader passes messages about chunks to the *exchange*, which transfers blobs, and other frames to the *driver*,
+//!   the task that owns the swarm. Both go over bounded channels.
 //!   If one is full the reader waits, and TCP slows the peer down. The reader answers pings itself, and reads at most
 //!   [`FRAMES_PER_SECOND`] in the long run.
 //!
@@ -218,7 +219,7 @@ pub(crate) enum Ended {
 }
 
 impl Ended {
-    /// Returns what this says about the peer.
+    /// Classifies the end for the membership: the peer is full, this node dropped it, or it may be dead.
     pub(crate) fn disconnect_reason(&self) -> DisconnectReason {
         match self {
             Self::Goodbye(Goodbye::Full) => DisconnectReason::Full,

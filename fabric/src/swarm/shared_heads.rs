@@ -36,7 +36,8 @@ impl SharedHeads {
         Self(Arc::new(Mutex::new(State { heads, ..State::default() })))
     }
 
-    /// Notes that anybody can be a peer. The change that closes a fabric arrives while its nodes are still open.
+    /// Marks the fabric as *open*: anybody can be a peer, so heads with the admission key's secret are not sent.
+    /// Such heads can arrive with the change that makes the fabric private, while its nodes are still open.
     pub(crate) fn set_open(&self) {
         self.0.lock().is_open = true;
     }
@@ -67,7 +68,7 @@ impl SharedHeads {
         self.0.lock().heads.merge_voucher(credential).unwrap_or(merged)
     }
 
-    /// Changes the vouchers beside the table.
+    /// Lets `change` edit the vouchers, which are stored with the heads.
     pub(crate) fn change_vouchers(&self, change: impl FnOnce(&mut Heads)) {
         change(&mut self.0.lock().heads);
     }
@@ -93,7 +94,7 @@ impl State {
             }
             Ok(None) => Ok(false),
             Err(error) => {
-                // A lost head changes what its winner means.
+                // The head was kept as the loser of a conflict. That changes what the winner means, so report the winner again.
                 if let HeadError::Superseded { name, .. } = &error
                     && self.heads.losses() != losses
                 {

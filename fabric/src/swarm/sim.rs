@@ -1,4 +1,4 @@
-//! The simulator of the swarm: the cores of many nodes in one process, in virtual time.
+//! Simulates the swarm: runs the *cores* (state machines without I/O) of many nodes in one process, in virtual time.
 //!
 //! Each node runs the shipped rules of membership, dialling, watching, places and records. The same seed gives the same
 //! run. `docs/internals/membership.md` lists what the model leaves out.
@@ -52,7 +52,7 @@ struct Machine {
     boot: u32,
     /// When it next wakes by itself (microseconds).
     wake_at: Option<u64>,
-    /// The latest value of `wake_at`, kept after the wake. The node learns from it how late a pause has made it.
+    /// The latest value of `wake_at`, kept after the wake, so that the node can measure how late it runs after a pause.
     due: u64,
     /// Until when its node does not run (microseconds).
     paused_until: u64,

@@ -1,7 +1,7 @@
 //! Keeps the buffers of a connection small.
 //!
 //! Noise encrypts all that is written before a flush as one frame, and both ends keep buffers for the largest frame that they
-//! have met. One list of members or records would so cost each connection 100 kB for as long as it lasts.
+//! have seen. Without a limit, one list of members or records would cost a connection 100 kB until it closes.
 
 use std::io;
 use std::pin::Pin;

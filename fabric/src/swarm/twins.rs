@@ -52,7 +52,7 @@ impl Twins {
         if self.0.len() > MAX_ADDRESSES {
             let unproven = self.0.iter().rfind(|(_, suspect)| !suspect.is_proven).map(|(at, _)| *at);
             let highest = self.0.keys().next_back().copied();
-            // A proof gives way only to the lowest address.
+            // A proven address is evicted only for a new address that is the lowest of all.
             let is_lowest = self.0.keys().next() == Some(&at);
             if let Some(dropped) = if is_lowest { highest } else { unproven } {
                 self.0.remove(&dropped);

@@ -1,7 +1,7 @@
 //! Notices dead peers, with few wake-ups.
 //!
 //! A machine that loses power sends nothing, so a node must ping its peers. Each ping wakes two machines, which
-//! disturbs their jobs. So a node *watches* only the peers that follow it in the ring of node ids. If an answer is late,
+//! disturbs their jobs. So a node *watches* only its *successors*, the next peers in the ring of node ids. If an answer is late,
 //! the watcher reports the suspect to all its peers, and each of them pings it too. A peer that does not answer within
 //! [`ANSWER_WITHIN`] is dead. Any message counts as an answer. A false alarm costs one ping from each peer.
 //!
@@ -67,8 +67,11 @@ struct WatchedPeer {
     reports: bool,
     /// When it last pinged this node.
     pinged_us: Option<Instant>,
+    /// Whether the peer pings this node regularly, less than `MISSED` apart.
     is_regular: bool,
+    /// Whether this node, not the peer, sends the next ping after `IDLE` of silence.
     is_our_turn: bool,
+    /// False if the peer has no address to dial, so that no predecessor monitors it as a member.
     is_in_ring: bool,
 }
 
@@ -144,7 +147,7 @@ impl Watch {
         self.alert(now);
     }
 
-    /// Notes that no node answers for this peer, so that it does not hide the member after it.
+    /// Notes that no predecessor monitors this peer. The next peer in the ring is then watched as the first successor too.
     pub(crate) fn set_outside_ring(&mut self, node: NodeId) {
         self.peers.entry(node).and_modify(|peer| peer.is_in_ring = false);
     }

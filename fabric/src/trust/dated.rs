@@ -2,6 +2,8 @@
 //!
 //! These fields follow the [`Head`] in the same payload, where programs that do not know them skip them. The time is for
 //! people only: no decision depends on a clock.
+//!
+//! A *copy* is a head that the root key signs again in place of the original.
 
 use serde::{Deserialize, Serialize};
 
@@ -26,7 +28,7 @@ pub struct DatedHead {
     pub head: Head,
     /// Seconds since 1970 by the signer's clock; `None` if the signer did not say.
     pub signed_at: Option<u64>,
-    /// Changes the hash of the signed head, and nothing else.
+    /// Changes only the hash of the signed head. A copy varies it to get the higher hash, which wins within one generation.
     pub(crate) salt: u16,
     /// A text for people, such as the reason of a mark.
     pub note: String,
@@ -46,12 +48,12 @@ pub struct Basis {
     pub history: History,
     /// The builds that the signer meant by the versions in its target.
     pub builds: Vec<Build>,
-    /// For a version, the generation of its release, which not every node has. For an entry of the log, its place.
+    /// For a version, the generation of its release, because not every node has the release. For a log entry, its position.
     /// For a membership that was signed again, its first generation.
     pub number: u64,
 }
 
-/// Says which release the name of a version stood for.
+/// Records which release a version's name meant to the signer. Two operators may each have built their own `base@2`.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub struct Build {
     /// The first bytes of the hash of the version's head name.

@@ -1,6 +1,9 @@
 //! Records which earlier decisions about its name a head replaces.
 //!
 //! A head's generation says only which of two heads wins. Its history says whether the winner's signer knew the loser.
+//!
+//! A *decision* is a head that states an operator's choice. Other heads are *side effects*, such as a version that is signed
+//! again because a rollout uses it. They add no entry to the history.
 
 use std::cmp::Reverse;
 use std::fmt;
@@ -53,7 +56,7 @@ impl Decision {
 
 /// The latest decisions about one name, as the signer of a head knew them.
 ///
-/// It begins with the head itself, unless that is only a side effect of another decision.
+/// The list begins with the head itself, unless the head is only a side effect of another decision.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(from = "Wire", into = "Wire")]
 pub struct History {
@@ -114,26 +117,28 @@ impl History {
         self.decisions.first().is_some_and(|latest| latest.generation == head.generation)
     }
 
-    /// Whether it has the latest decision of `other`. A version may have been signed again with the same build.
+    /// Whether this history contains the latest decision of `other`.
+    /// A later generation counts too, because a version may have been signed again with the same build.
     #[must_use]
     pub fn includes(&self, other: &Self) -> bool {
         let Some(latest) = other.decisions.first() else { return true };
         self.decisions.iter().any(|own| own.target == latest.target && own.generation >= latest.generation)
     }
 
-    /// Whether it proves that its signer did not know the latest decision of `other`.
+    /// Whether this history proves that its signer did not know the latest decision of `other`.
     #[must_use]
     pub fn lacks(&self, other: &Self) -> bool {
         let is_covered = other.decisions.first().is_some_and(|latest| latest.generation >= self.since);
         is_covered && !self.includes(other)
     }
 
-    /// Whether it proves that its signer did not know some decision of `other`. Two removals of a version look alike.
+    /// Whether this history proves that its signer did not know some decision of `other`.
+    /// Two removals of a version look alike, so the latest decision alone may not show the difference.
     pub(crate) fn lacks_any(&self, other: &Self) -> bool {
         other.decisions.iter().any(|decision| self.lacks(&Self { since: 0, decisions: vec![*decision] }))
     }
 
-    /// Whether it proves that its signer never saw a target that begins with `prefix`.
+    /// Whether this history proves that its signer never saw a target that begins with `prefix`.
     #[must_use]
     pub fn never_had(&self, prefix: &[u8]) -> bool {
         self.since <= 1 && self.decisions.iter().all(|decision| !prefix.starts_with(&decision.target))

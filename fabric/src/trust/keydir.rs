@@ -1,4 +1,4 @@
-//! Key files.
+//! Creates and reads an operator's key files. A *grant* is the root key's certificate for an operator key.
 //!
 //! | file | mode | content |
 //! |---|---|---|
@@ -186,7 +186,7 @@ impl KeyDir {
         let grant = root.grant(key.public(), name)?;
         self.create()?;
         self.add_trust_root(root.public())?;
-        // A damaged key has no fingerprint; that of the new key is unique too.
+        // The old files get the old key's fingerprint as a suffix. If that key is unreadable, the new key's is unique too.
         let old =
             self.read_array(&OPERATOR).map_or(key.public(), |seed| OperatorKey::from_bytes(&seed).public());
         // Written first, so that a full disk leaves the old key in its place.

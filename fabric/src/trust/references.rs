@@ -16,6 +16,7 @@ use crate::content::BlobRef;
 pub fn references(object: &[u8]) -> Result<Vec<BlobRef>, TrustError> {
     let Some((kind, format, payload)) = parts(object) else { return Ok(Vec::new()) };
     match (kind, format) {
+        // A release in format 1.
         (1, 1) => Ok(SignedRelease::decode(object)?.unverified()?.blobs().copied().collect()),
         // Settings, the memberships of earlier versions, and heads.
         (2, ..=4) | (3 | 4, 1) => Ok(Vec::new()),

@@ -113,7 +113,7 @@ impl Settings {
         }
     }
 
-    /// Takes the subnet and the pool of `other`.
+    /// Copies the subnet and the pool from `other`.
     pub fn take_subnet(&mut self, other: &Self) {
         self.subnet = other.subnet;
         self.pool_first = other.pool_first;

@@ -2,7 +2,8 @@
 //!
 //! Encoding: magic `BFSIGNED` (8 bytes), kind (1), format of the payload (1), length of the grant (1), the [`Grant`],
 //! payload, the operator's signature (64) over a domain string, the kind's name and all bytes before it. The signature
-//! covers the grant and thus the trust root, so a statement cannot be reused for another fabric, operator or kind.
+//! covers the grant (the root key's certificate for the operator key) and thus the trust root, so a statement cannot be
+//! reused for another fabric, operator or kind.
 
 use std::fmt;
 use std::marker::PhantomData;

@@ -11,7 +11,7 @@ use crate::id::{Hash, NodeId};
 /// Prefix of what the key signs.
 const DOMAIN: &[u8] = b"bootfabric voucher 1";
 
-/// A voucher. It does not contain its node, which the reader always knows.
+/// A voucher. The node's id is signed but not stored, because the verifier always knows it.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Voucher {
     /// The MAC address of the machine.

@@ -30,6 +30,7 @@ struct Inner {
     machine: String,
     transcript: PathBuf,
     timeline: Timeline,
+    /// The *failure texts*: output that makes a wait fail at once.
     failures: Vec<String>,
     stream: UnixStream,
     state: Mutex<State>,

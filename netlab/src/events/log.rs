@@ -46,7 +46,7 @@ impl EventLog {
         }
     }
 
-    /// Returns the log of later events.
+    /// Returns a view of this log that has only the events after this call.
     #[must_use]
     pub fn from_now(&self) -> EventLog {
         self.poll();

@@ -1,7 +1,8 @@
 //! Events of the nodes and of the lab itself, in one timeline.
 //!
-//! A node writes one JSON object per line: a host to a file, a machine to its second serial port, which QEMU writes to
-//! a file. [`tail`] reads the files, [`timeline`] keeps the events in order, [`log`] selects those of one node.
+//! A *node* is a host (a network namespace) or a machine (QEMU). Each writes one JSON object per line: a host to a file, a
+//! machine to its second serial port, which QEMU writes to a file.
+//! [`tail`] reads the files, [`timeline`] keeps the events in order, [`log`] selects those of one node.
 
 mod event;
 mod log;

@@ -182,7 +182,7 @@ fn serial_ports(args: &mut Arguments, hardware: &Hardware, files: &Files) {
     }
 }
 
-/// Adds what a PC has on its mainboard.
+/// Adds the devices that the arm64 board lacks: more serial ports, a random number generator and, if needed, SATA.
 fn arm64_devices(args: &mut Arguments, hardware: &Hardware) {
     // The unused first port makes the event port `ttyS1`.
     args.add("-chardev", "null,id=unused");
@@ -202,7 +202,7 @@ fn disk(args: &mut Arguments, number: usize, path: &Path, place: &str) {
     args.add("-device", &format!("virtio-blk-pci,drive=disk{number},serial={serial}{place}"));
 }
 
-/// Adds the disks of `hardware`, numbered from `first`. `place` returns the boot order of a number.
+/// Adds the disks of `hardware`, numbered from `first`. `place` returns the `bootindex` option for a disk's number, if any.
 fn further_disks(args: &mut Arguments, hardware: &Hardware, first: usize, place: impl Fn(usize) -> String) {
     let mut sata_ports = 0..;
     for (index, disk) in hardware.disks.iter().enumerate() {
@@ -271,7 +271,7 @@ fn firmware(args: &mut Arguments, firmware: &Firmware, hardware: &Hardware, file
 fn uefi_boot_options(boot: UefiBoot, hardware: &Hardware) -> String {
     let wait = if boot == UefiBoot::HttpV6 { HTTP_V6_WAIT_MILLIS } else { 0 };
     if hardware.is_arm64 {
-        // This board has no such order, and its firmware would wait five seconds for a key.
+        // The arm64 board does not support `order=n`, and its firmware would wait five seconds for a key.
         format!("menu=on,splash-time={wait}")
     } else if wait > 0 {
         format!("order=n,menu=on,splash-time={wait}")

@@ -3,7 +3,7 @@
 //!
 //! In the [handshake](super::handshake) each end sends its membership and decides about the other. If both accept, both
 //! get a [`ConnectionGuard`], which lives as long as the connection. The token for a peer's blobs ends with the last
-//! guard.
+//! guard. That token and the port of the *bulk service*, which serves the blobs, form a *grant*.
 //!
 //! A stolen operator key can withdraw memberships, and so keep out the nodes that know of its revocation. Therefore a
 //! member sends a revocation in the handshake with a member that does not recognise it.
@@ -90,6 +90,7 @@ struct State {
 }
 
 impl State {
+    /// Builds the dialler's first message to `to`.
     fn credentials(&mut self, to: NodeId) -> Credentials {
         let mine = self.own_credential();
         let applicant = self.application();
@@ -193,6 +194,7 @@ impl State {
         Reply::Accepted(Box::new(Acceptance { mine: own, yours: Some(theirs), bulk }))
     }
 
+    /// Stores the access that `from` has granted to its blobs.
     fn granted(&mut self, from: Remote, grant: BulkGrant) {
         let BulkGrant { port, token } = grant;
         if let Some(member) = self.connected.get_mut(&from.node) {
@@ -362,7 +364,7 @@ impl AdmissionControl {
         self.state.lock().waiting.list(now)
     }
 
-    /// Returns the connected member that got this token from this node. Takes the same time for every token.
+    /// Returns the connected member that got this token from this node. Compares the tokens in constant time.
     pub(crate) fn holder(&self, token: &BulkToken) -> Option<NodeId> {
         let state = self.state.lock();
         let holders = state.connected.iter().filter(|(_, member)| member.issued == *token);

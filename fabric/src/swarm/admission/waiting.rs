@@ -43,7 +43,7 @@ pub struct Waiting {
 }
 
 impl Applicant {
-    /// Converts it to a list entry; `None` if the name is not allowed.
+    /// Converts the applicant to a list entry; `None` if its name is too long or contains a control character.
     pub(crate) fn at(self, node: NodeId, remote: IpAddr) -> Option<Waiting> {
         let fits = self.name.len() <= MAX_NAME && !self.name.chars().any(char::is_control);
         let Self { name, mac, swarm_port } = self;

@@ -50,7 +50,7 @@ impl Driver {
         self.emit(SwarmEvent::Heads(heads));
     }
 
-    /// Takes the vouchers in the descriptions of the live members, and forgets those of nodes that are gone.
+    /// Stores the vouchers from the descriptions of the live members, and forgets the vouchers of nodes that are gone.
     pub(super) fn learn_vouchers(&self) {
         let live = self.discovery.members.live();
         let connected = self.links.connections.values().map(|connection| connection.node);

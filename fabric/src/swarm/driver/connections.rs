@@ -1,4 +1,6 @@
 //! Handles libp2p events: connections, inbound streams, nodes of other fabrics.
+//!
+//! A *twin* is another running node with this node's key. A node that has *withdrawn* in favour of its twin keeps no connections.
 
 use std::net::{IpAddr, SocketAddr};
 use std::sync::Arc;
@@ -204,6 +206,7 @@ impl Driver {
         self.links.tasks.spawn(async move { (id, session.run(origin).await) });
     }
 
+    /// Checks the fabric and protocol versions that a node reports in `identify`. A mismatch ends the connection after `LINGER`.
     fn on_identity(&mut self, id: ConnectionId, text: &str, now: Instant) {
         let Some(connection) = self.links.connections.get_mut(&id) else { return };
         let node = connection.node;

@@ -1,4 +1,7 @@
 //! Signs this node's member description, verifies those that peers send, and executes the membership core's actions.
+//!
+//! A *description* is what a node publishes about itself. *News* is gossip: a description with its member's state (alive,
+//! suspect or dead). A *twin* is another running node with this node's key.
 
 use std::sync::Arc;
 use std::time::Instant;
@@ -33,6 +36,7 @@ impl Driver {
 
     /// Handles the list of members that follows a greeting.
     pub(super) fn on_members(&mut self, from: NodeId, members: Vec<SignedMember>, now: Instant) {
+        // If this node dialled the peer, the listed members were in the fabric before this node.
         let is_older = self.links.peers.get(&from).is_some_and(|peer| peer.place.dialled_by_us);
         for signed in members {
             if !self.links.peers.get_mut(&from).is_some_and(|peer| peer.list_pace.try_take(now)) {
@@ -136,6 +140,7 @@ impl Driver {
         }
     }
 
+    /// Signs `info` with `revision`, and makes it this node's description.
     fn describe(&mut self, info: MemberInfo, revision: Revision, now: Instant) -> Result<(), MemberError> {
         let own = Description::sign(&self.key, self.tag, info, revision, Presence::Refutes)?;
         self.discovery.members.set_own(own, now);

@@ -1,7 +1,7 @@
 //! Decides when this node uses mDNS.
 //!
-//! Every node that uses it answers every query, to all. So only nodes without peers do, and a few *beacons* on each link.
-//! They let a node without first peers join, and two fabrics with one trust root merge.
+//! Every node that runs mDNS answers every query by multicast. So only nodes without peers run it, and a few members on each
+//! link, the *beacons*. Beacons let a node join that knows no peer's address, and let two fabrics with one trust root merge.
 
 use std::net::Ipv4Addr;
 use std::time::{Duration, Instant};
@@ -27,6 +27,7 @@ impl Driver {
         }
     }
 
+    /// Starts, stops or restarts mDNS, once its mode has differed from the wanted one for `MDNS_SETTLE`.
     pub(super) fn settle_mdns(&mut self, now: Instant) {
         let mode = match self.links.peers.is_empty() {
             true => Some(Mode::Eager),
@@ -58,7 +59,7 @@ impl Driver {
     }
 }
 
-/// Whether fewer than [`BEACONS`] members on the link of `me` have a lower id. Without a `netmask` there is no telling.
+/// Whether fewer than [`BEACONS`] members on the link of `me` have a lower id. True if the `netmask` is unknown.
 fn is_beacon(me: &MemberInfo, netmask: impl FnOnce() -> Option<Ipv4Addr>, live: &[MemberInfo]) -> bool {
     let before = live.iter().take_while(|member| member.node < me.node);
     if before.clone().nth(BEACONS - 1).is_none() {

@@ -1,6 +1,7 @@
-//! Peers: their greetings and frames.
+//! Accepts and drops peers, and dispatches their frames.
 //!
-//! A node becomes a peer when its greeting is verified, and there is a [place](crate::swarm::places) for it.
+//! A node becomes a peer when its greeting (its first frame) is verified, and there is a [place](crate::swarm::places) for it.
+//! The *watch* is the failure detector. A *twin* is a second running node with the same key.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -196,7 +197,7 @@ impl Driver {
                 self.replication.heads.set_digest(from, digests.heads);
                 self.replication.records.set_digest(from, digests.records);
             }
-            // The watch would otherwise wake the node to look for the answer.
+            // Report the answer at once, or the watch would wake the driver later only to check for it.
             Frame::Pong => self.discovery.members.watch.received(from, now),
             // The session handles these itself.
             Frame::Goodbye(_) | Frame::Exchange(_) => {}
@@ -264,7 +265,7 @@ impl Driver {
         TableDigests { heads: self.replication.heads.digest(), records: self.replication.records.digest() }
     }
 
-    /// Pings a peer. Returns its link, and the number of the ping there.
+    /// Pings a peer. Returns its link and the ping's sequence number, with which `Link::answered` waits for the pong.
     pub(super) fn ping(&self, node: NodeId) -> Option<(Arc<Link>, u64)> {
         let link = &self.links.peers.get(&node)?.link;
         self.send_digest(node);

@@ -39,6 +39,7 @@ use crate::swarm::{EVENTS, StartError, SwarmConfig, SwarmEvent};
 /// Timeout for listening, which usually works at once.
 const LISTENING: Duration = Duration::from_secs(5);
 
+/// Starts the driver. With a `bulk_port` (where this node serves blobs) only members can connect; without one, any node can.
 pub(in crate::swarm) async fn start(
     config: SwarmConfig,
     bulk_port: Option<u16>,

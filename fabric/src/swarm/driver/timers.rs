@@ -15,8 +15,8 @@ use crate::swarm::membership::DisconnectReason;
 use crate::swarm::replicate::BATCH;
 use crate::swarm::watch::Action;
 
-/// Minimum interval between two updates of the member list, per member and in all. Many tasks of a node read each update
-/// whole, and machines often come or go together.
+/// Two updates of the member list are at least `LISTING` per member apart, but this delay is capped at `LONGEST_LISTING`.
+/// Many tasks of a node read each update whole, and machines often come or go together.
 const LISTING: Duration = Duration::from_millis(1);
 const LONGEST_LISTING: Duration = Duration::from_millis(500);
 
@@ -62,7 +62,7 @@ impl Driver {
         self.settle_mdns(now);
     }
 
-    /// Lets the records age by a suspend. Otherwise a laptop would bring back what all other nodes have forgotten.
+    /// Ages the records by the time spent in suspend. Otherwise a laptop would bring back records that have expired elsewhere.
     fn count_suspend(&mut self, now: Instant) {
         let slept = suspended().saturating_sub(self.timers.suspended);
         if slept >= LEAST_SUSPEND {
@@ -77,7 +77,7 @@ impl Driver {
         }
     }
 
-    /// Sends the heads and records that wait for others to go with. No other node may have them yet.
+    /// Sends at once the heads and records that are held back for batching. This node may have the only copy.
     pub(super) fn send_batches(&mut self, now: Instant) {
         let actions = self.replication.heads.poll(now + BATCH);
         self.replicate_heads(actions, now);
@@ -149,6 +149,7 @@ impl Driver {
         }
     }
 
+    /// Returns another member's description as corrected by the `MemberCheck`, if one is set.
     fn checked<'a>(&self, member: &'a MemberInfo) -> Cow<'a, MemberInfo> {
         let check = self.discovery.check.as_ref().filter(|_| member.node != self.shared.node);
         let corrected = check.and_then(|check| self.shared.heads.read(|heads| check(member, heads)));

@@ -1,4 +1,6 @@
-//! Dials the addresses at which a [twin](crate::swarm::twins) may run, and leaves the fabric while one stays in it.
+//! Detects a [twin](crate::swarm::twins), another running node with this node's key, by dialling its possible addresses.
+//!
+//! Only one of the two stays in the fabric. The other *withdraws*: it drops all connections until its twin is gone.
 
 use std::net::{IpAddr, SocketAddr, UdpSocket};
 use std::time::Instant;
@@ -48,7 +50,7 @@ impl Driver {
         self.shared.twin.borrow().is_some_and(|twin| twin.stays)
     }
 
-    /// Drops all peers without a word: what this node says counts for its twin too.
+    /// Drops all peers without announcing that this node leaves: the announcement would apply to its twin too.
     fn withdraw(&mut self, now: Instant) {
         let members = self.shared.members.borrow().clone();
         let others = members.iter().filter(|member| member.node != self.shared.node);
@@ -63,11 +65,12 @@ impl Driver {
         }
     }
 
-    /// Handles a connection from `remote` that has shown this node's key. A twin that has withdrawn gives no other hint.
+    /// Handles a connection from `remote` that has shown this node's key: the only sign of a twin that has withdrawn.
     pub(super) fn on_own_key_arriving(&mut self, remote: IpAddr, now: Instant) {
         let Some(own) = self.discovery.members.own().info.swarm_address() else { return };
         let at = SocketAddr::new(remote, own.port());
-        // Only a signed description makes this node withdraw: this may be its own dial, which a router has translated.
+        // The twin at the lower address stays, so only a higher address is noted here. Only a signed description may make
+        // this node withdraw, because this connection may be its own dial, seen through NAT.
         if at > own && !self.listens_at(at) {
             self.discovery.twins.hint(at, now);
         }

@@ -1,7 +1,7 @@
 //! Tracks how many records each author has, and which record is evicted when the table is full.
 //!
 //! The author with the most records loses one, of the topic that comes first in the order of eviction. The last topic
-//! of that order is *protected*: its records are counted apart, and stay unless they fill more than their part.
+//! of that order is *protected*: its records are counted separately, and stay unless they fill over a quarter of the table.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -54,7 +54,7 @@ impl Authors {
         pool.set(author, pool.count(author).saturating_sub(1), is_live);
     }
 
-    /// Returns the author and the topic that lose a record in a full table. `topics` returns those of an author's records.
+    /// Returns the author and the topic that lose a record in a full table. `topics` lists the topics of an author's records.
     pub(super) fn loser(&self, capacity: usize, topics: impl Fn(NodeId) -> Vec<u8>) -> Option<(NodeId, u8)> {
         let part = capacity / PROTECTED_PART;
         if self.protected.records > part {
@@ -107,8 +107,8 @@ impl Pool {
         }
     }
 
-    /// Returns the author that loses a record: the one with the most among the dead, or among the live ones if the dead
-    /// have no more than their part.
+    /// Returns the author that loses a record: the dead author with the most records.
+    /// If the dead hold at most `capacity / DEAD_PART` records, the live author with the most loses instead.
     fn loser(&self, capacity: usize) -> Option<NodeId> {
         let ranking = if self.of_dead > capacity / DEAD_PART { &self.dead } else { &self.live };
         ranking.last().map(|(_, author)| *author)

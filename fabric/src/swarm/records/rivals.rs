@@ -1,6 +1,6 @@
 //! Finds the records of different authors that describe the same thing, and decides which are obsolete.
 //!
-//! Only the record of a dead author is ever obsolete. So nobody can remove that of a live node by a claim.
+//! Such records are *rivals*. Only a dead author's record is ever obsolete, so no rival can remove the record of a live node.
 
 use std::collections::BTreeSet;
 
@@ -41,6 +41,8 @@ impl Rival {
         Self { subject, counter, author }
     }
 
+    /// Whether this record makes `old` obsolete.
+    ///
     /// Counters must be later both as numbers, so that no three records replace each other in a circle, and as serial
     /// numbers, so that a forged counter does not replace the one that follows it.
     fn replaces(&self, old: &Self, live: &Live) -> bool {
@@ -76,6 +78,7 @@ impl Rivals {
         replaced.chain(self.is_obsolete(record, live).then_some(record.author)).collect()
     }
 
+    /// Returns the other authors' records with the same subject.
     fn of(&self, record: &Rival) -> impl Iterator<Item = &Rival> {
         let first = Rival { counter: None, author: NodeId(Hash::from_bytes([0; 32])), ..*record };
         let same = self.0.range(first..).take_while(|other| other.subject == record.subject);

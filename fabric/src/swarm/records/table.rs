@@ -301,7 +301,8 @@ impl Table {
         !replaced
     }
 
-    /// Adds records of a verified batch, with their positions in it. Returns the batch with those that the table took.
+    /// Adds the records `news` of a verified batch; each comes with its position in the batch.
+    /// Returns the batch with the records that the table kept, and hashes for the rest; `None` if it kept none.
     fn add(
         &mut self,
         batch: &Batch,
@@ -395,7 +396,8 @@ impl Table {
         }
     }
 
-    /// Rewrites this node's records that others refuse, and its renewed records that were evicted, or are past half of their lifetime.
+    /// Signs some of this node's records again, with a higher revision.
+    /// These are the `refused` records, and the self-renewing ones that were evicted or are past half of their lifetime.
     /// Returns the batches for the other nodes.
     pub(crate) fn renew(&mut self, now: Instant) -> Vec<Batch> {
         let evicted = self.take_evicted();

@@ -1,4 +1,4 @@
-//! A simulated node. It joins the cores as the [driver](crate::swarm::driver) does, and decides nothing itself.
+//! A simulated node. It wires up the real state machines as the [driver](crate::swarm::driver) does, and decides nothing itself.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::{Ipv4Addr, SocketAddr};

@@ -21,7 +21,7 @@ const SEGMENT: u64 = 1448;
 /// Bytes in a microsecond: 1 Gbit/s.
 const RATE: u64 = 125;
 
-/// One end of a connection. The even ones have dialled.
+/// One end of a connection, as an index into `Wires::sockets`. The dialler's index is even, and the listener's follows it.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) struct End(usize);
 
@@ -39,13 +39,13 @@ pub(super) enum Event {
 }
 
 pub(super) enum WireEvent {
-    /// Try to finish the dial of this end, which began at this time.
+    /// Try to finish this end's dial. The number is when the dial began (microseconds).
     Connect(End, u64),
     /// A message of this end arrives. `None` closes the connection.
     Arrive(End, Option<Message>),
     /// The reset arrives that answers a message of this end.
     Reset(End),
-    /// Repeat what this end has tried to send since this time.
+    /// Retransmit this end's unacknowledged messages. The number is when the first was lost (microseconds).
     Repeat(End, u64),
 }
 
@@ -170,7 +170,7 @@ impl Network {
         }
     }
 
-    /// Queues an input for the node at `end`, behind those that have waited for the end of a pause.
+    /// Queues an input for the node at `end`, behind any inputs that were held back while the node was paused.
     fn tell(&mut self, end: End, input: Input) {
         let Socket { machine, boot, .. } = self.wires.sockets[end.0];
         self.queue.push(self.now, Event::Input { machine, boot, input });

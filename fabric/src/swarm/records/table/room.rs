@@ -6,8 +6,8 @@ use crate::swarm::members::MAX_MEMBERS;
 use crate::swarm::records::authors::Authors;
 use crate::swarm::records::{Draft, MAX_KEY, MAX_RECORDS};
 
-/// Room for each member. One writes six records and at times two more, and the node that booted
-/// it two. The rest is for orders and holders.
+/// Capacity per member. A member writes six records and at times two more, and the node that booted it writes two.
+/// The rest is for one-time boots, and for the records that announce which nodes hold an image.
 const RECORDS_PER_MEMBER: usize = 12;
 /// The capacity changes in steps of so many members, so that nodes agree on it while machines come and go.
 const MEMBERS_PER_STEP: usize = 1024;
@@ -53,7 +53,7 @@ impl Table {
         }
     }
 
-    /// Returns the topics of an author's records, without a look at each record.
+    /// Returns the topics of an author's records, without visiting each record.
     fn topics_of(&self, author: NodeId) -> Vec<u8> {
         let mut topics = Vec::new();
         let mut next = Some(0);
