@@ -43,6 +43,8 @@ impl BlobRef {
     /// [`IndexError::Other`] if `bytes` are another index, other [`IndexError`]s if they are not an index.
     pub fn index_from(&self, bytes: &[u8]) -> Result<IndexObject, IndexError> {
         let index = BlobIndex::decode(bytes)?;
+        // If the expected object describes another blob, that blob is the index blob: it contains an index that is
+        // too long for an object.
         let other = index.object_id() == self.index && index.blob() != self.blob;
         if other && index.size() <= MAX_INDEX {
             return Ok(IndexObject::IndexBlob(index));

@@ -1,11 +1,13 @@
 //! The table of signed [heads](crate::trust::Head), which all nodes of a fabric have in common.
 //!
+//! A head points a name at a *target*, usually an object. A head without a target *withdraws* the name.
+//!
 //! Of several heads with one name the one with the highest generation wins. If two operators sign the same generation
 //! at once, a withdrawal wins, else the higher hash. So all nodes end with the same table, whatever the order,
 //! repetition or loss of messages, and a node never returns to an older generation. Only operators can add to it.
 //! The one exception is the revocation of an operator key, which removes the heads of that key ([`Heads::revoke`]).
 //! A head that loses although the winner's signer did not know it stays beside the table ([`Heads::lost`]).
-//! Heads that are of no use any more leave it for [archives](Heads::archive).
+//! Obsolete heads move from the table into [archives](Heads::archive).
 //! The [vouchers](Heads::voucher_of) of members stay beside the table too.
 //!
 //! Owns no objects, sockets or files. The store keeps the table across restarts, and the swarm replicates it.
@@ -101,7 +103,7 @@ pub struct KnownHead {
     pub bytes: Bytes,
     /// A text for people, such as the reason of a mark.
     pub note: String,
-    /// What its signer knew. If the signer did not say, the history has only this head.
+    /// The earlier decisions about this name that the signer knew. If the signer did not say, the history has only this head.
     pub basis: Basis,
     id: ObjectId,
 }
@@ -128,7 +130,7 @@ impl KnownHead {
         })
     }
 
-    /// Whether it is a decision, and not only the side effect of one.
+    /// Whether this head is an operator's decision about its name, and not a side effect of another one.
     #[must_use]
     pub fn is_decision(&self) -> bool {
         self.basis.history.is_decided_by(&self.head)
@@ -158,14 +160,15 @@ impl KnownHead {
 #[derive(Debug, Clone, Default)]
 pub struct Heads {
     trust_root: Option<TrustRoot>,
-    /// The last grant that was verified.
+    /// Caches the last verified grant: the root key's signature over an operator key.
     grant: Option<Grant>,
     /// Shared, because commands copy the table for each of their steps.
     names: BTreeMap<String, Arc<KnownHead>>,
     /// The sum of [`KnownHead::weight`].
     weight: u128,
-    /// The heads that lost against those in `names`, and that their signers did not know.
+    /// The heads that lost against a head in `names` whose signer did not know them.
     lost: BTreeMap<String, Vec<KnownHead>>,
+    /// Counts the additions to `lost`.
     losses: u64,
     /// The members by node, with their names.
     members: BTreeSet<(NodeId, String)>,
@@ -334,7 +337,7 @@ impl Heads {
         known.max(self.archived_generation(name)).saturating_add(1)
     }
 
-    /// Returns the sum of the generations of the heads. Archived heads still count; memberships do not.
+    /// Returns the table's *epoch*: the sum of the generations of its heads. Archived heads count; memberships do not.
     /// A table with a lower epoch lacks a head that a table with a higher epoch has.
     ///
     /// A revocation removes heads, but counts more than all heads of other kinds together. So the epoch never falls.

@@ -3,6 +3,8 @@
 //! A blob is one plain file: it can be mounted in place, and serving it copies nothing. This module owns the directory,
 //! verifies chunks and survives crashes. It never talks to a peer and never decides what to fetch or to drop.
 //!
+//! An *index blob* contains the index of a large blob. A *lent* blob is served in place from a file outside of the store.
+//!
 //! | path | content |
 //! |---|---|
 //! | `lock` | locked with flock(2) by the writer; contains its process id |
@@ -107,8 +109,8 @@ pub struct StoreOptions {
     /// Flush files to the device before they get their final name.
     /// Without this a power loss can damage a complete blob, which only [`Store::verify`] finds.
     ///
-    /// A process that waits for the [lock](Self::lock) of such a store continues the work of another in the same boot. It
-    /// does not hash the chunks of partial blobs again.
+    /// If this is false and the process waits for the [lock](Self::lock), it continues the work of another process in the
+    /// same boot. It then does not hash the chunks of partial blobs again.
     pub durable: bool,
     /// What to do when another process has the store open.
     pub lock: LockMode,

@@ -33,8 +33,8 @@
 //! ends; then [`SwarmHandle::stopped`] returns.
 //!
 //! # Fairness
-//! Every bounded table and queue that others can fill gives each IP address a share (`fair`), so that one machine with
-//! many keys does not keep the others out. The table of replicated records gives each author a share instead.
+//! Every bounded table and queue that others can fill gives each IP address a quota (`fair`), so that one machine with
+//! many keys does not keep the others out. The table of replicated records gives each author a quota instead.
 //!
 //! # Cost
 //! `tests/it/swarm_rest.rs` bounds the traffic and the memory of fifty nodes at rest. `docs/internals/benchmarks.md` has figures.
@@ -210,7 +210,7 @@ impl Swarm {
     }
 
     /// Starts the swarm that only members can join: nodes with a `member/…` head or a voucher. `bulk_port` is
-    /// the port of this node's bulk service, 0 if it has none.
+    /// the port on which this node serves blobs to members over TLS, 0 if it has none.
     ///
     /// # Errors
     /// [`StartError`] if the node cannot listen or the configuration is refused.

@@ -34,7 +34,8 @@ pub fn index_bytes(bytes: &[u8]) -> Result<BlobIndex, IndexError> {
     BlobIndex::new(BlobId(Hash::of(bytes)), &entries_of(bytes))
 }
 
-/// Computes the index of an index blob, which is always one object: it is about a thousandth of that blob.
+/// Computes the index of an index blob (a long index that is stored as a blob).
+/// The result is always one object: its size is about a thousandth of that blob's.
 pub(crate) fn index_of_index(bytes: &[u8]) -> Result<BlobIndex, IndexError> {
     BlobIndex::one_object(BlobId(Hash::of(bytes)), &entries_of(bytes))
 }

@@ -5,7 +5,10 @@
 //! drained with [`Core::poll`] after each input until it returns `None`; then [`Core::deadline`] says when to call
 //! [`Core::tick`]. A core with the same seed and inputs gives the same outputs.
 //!
-//! It trusts no message: lengths and numbers are checked against the blob's index, each neighbour's messages have a
+//! A *neighbour* is a connected peer. A *seeder* is a node with the whole blob. A *crowd* is many nodes that fetch one blob
+//! at once. A *cell* is a run of consecutive chunks, about 1/2048 of the blob.
+//!
+//! The core trusts no message: lengths and numbers are checked against the blob's index, each neighbour's messages have a
 //! bounded share of the CPU time, and an invalid message counts as an offence. A neighbour that repeats a bad chunk or
 //! commits too many offences is removed and reported to be banned.
 //!
@@ -87,8 +90,8 @@ pub use time::Time;
 pub struct PeerHint {
     /// Whether the neighbour is in another rack. We then request only chunks that no node of our rack holds or fetches.
     pub far: bool,
-    /// A number that all neighbours of one rack have in common. A seeder gives each rack an equal part of its first
-    /// copy, so that no rack has to give the others more than its links carry.
+    /// Identifies the neighbour's rack. A seeder sends each rack an equal part of the first copy of a blob, so that no
+    /// rack has to forward more to the other racks than its uplinks carry.
     pub rack: u64,
 }
 
@@ -138,8 +141,9 @@ pub enum Output {
 #[derive(Debug)]
 pub struct Core {
     rng: Rng,
-    /// The key by which the neighbours know this node, and the number that represents it in [`rank`].
+    /// The key by which the neighbours know this node.
     me: NodeId,
+    /// The number that represents this node in [`rank`].
     name: u64,
     peers: BTreeMap<NeighbourId, Peer>,
     neighbours: BTreeMap<NodeId, NeighbourId>,
@@ -258,7 +262,7 @@ impl Core {
         self.neighbours.remove(&key);
     }
 
-    /// Serves the chunks `have` of a blob. They are added to those known; a running fetch continues.
+    /// Serves the chunks `have` of a blob, in addition to any that it serves already. A running fetch continues.
     pub fn seed(&mut self, now: Time, grid: &Arc<Grid>, have: &Bitfield) {
         if have.len() != grid.chunks() {
             return;
@@ -311,8 +315,8 @@ impl Core {
         }
     }
 
-    /// Fetches these chunks of a blob after those of [`Core::first`], and offers them to a crowd before its others.
-    /// A later call replaces them.
+    /// Gives `chunks` the second priority within their blob, after the chunks of [`Core::first`].
+    /// A seeder offers them to a crowd before all other chunks. A later call replaces them.
     pub fn early(&mut self, now: Time, id: BlobId, chunks: &Bitfield) {
         let Some(blob) = self.blobs.get_mut(&id) else { return };
         let mut cells = Bitfield::empty(blob.grid.cells());

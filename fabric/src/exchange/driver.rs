@@ -16,7 +16,7 @@
 //! - messages of neighbours, bounded by `MESSAGES`: the neighbours wait while it is full. They take turns, so one
 //!   that sends many messages delays each of the others by one at a time.
 //! - messages to neighbours go straight to the [`Messenger`], which never waits and bounds what is queued for each.
-//! - the store's notice of damage: the task stops offering the damaged chunks. Its owner fetches them again.
+//! - the store's notice of damage: the task stops offering the damaged chunks. The node must start a fetch to repair them.
 //! - events, a broadcast of `EVENTS`: slow readers lose the oldest.
 //!
 //! Dropping the runtime or the handle loses nothing verified: the store keeps it, and a later fetch resumes.

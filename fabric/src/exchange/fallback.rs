@@ -137,6 +137,7 @@ impl FallbackState {
         self.start.elapsed().into()
     }
 
+    /// Saves the error if the first route has failed, as the reason for the next `RouteChanged` event.
     fn note(&self, route_id: RouteId, result: &Result<(), SourceError>) {
         if let (RouteId::First, Err(error)) = (route_id, result)
             && ending(result) != Outcome::Answered

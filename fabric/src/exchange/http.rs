@@ -71,7 +71,7 @@ pub trait ByteStream: AsyncRead + AsyncWrite + Send + Unpin {
     /// Returns the TCP connection below it.
     fn socket(&self) -> &TcpStream;
 
-    /// Returns the most bytes that it may have taken from the socket while it waits for more.
+    /// Returns how many bytes the stream may buffer before it yields any, as with an incomplete TLS record.
     fn held_back(&self) -> usize {
         0
     }
@@ -93,7 +93,7 @@ pub trait Secure: Send + Sync + 'static {
     async fn secure(&self, stream: TcpStream) -> io::Result<Box<dyn ByteStream>>;
 }
 
-/// Access to a member.
+/// The TLS connector and the token that are needed to fetch from a member.
 pub struct TlsAccess {
     /// Encrypts the connection.
     pub secure: Arc<dyn Secure>,

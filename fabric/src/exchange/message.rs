@@ -51,8 +51,8 @@ pub enum Message {
     },
     /// "Ask me for these runs, in this order, and for nothing else until I send [`Message::Open`]."
     ///
-    /// A seeder in a flash crowd gives each neighbour different chunks, so that the crowd has the blob when one copy
-    /// has left it.
+    /// When many nodes fetch at once, a seeder offers each neighbour different chunks. Together they then hold the blob as
+    /// soon as the seeder has sent one copy.
     Offer {
         /// The blob.
         blob: BlobId,
@@ -66,8 +66,8 @@ pub enum Message {
     },
     /// "I keep a share of this blob, and drop chunks only as this rule allows."
     ///
-    /// Sent before the [`Message::Bitfield`] that answers interest, and when sharing begins. Travels as a hint, which
-    /// older versions skip.
+    /// Sent before the [`Message::Bitfield`] that answers `Interested`, and when sharing begins. Has a frame type of its
+    /// own, which older versions skip.
     Sharing {
         /// The blob.
         blob: BlobId,
@@ -77,7 +77,7 @@ pub enum Message {
     /// "I have enough other suppliers: you need not announce new chunks to me."
     ///
     /// Takes effect when both neighbours have sent it, and ends with the next [`Message::Interested`] or
-    /// [`Message::NotInterested`]. Travels as a hint, which older versions skip.
+    /// [`Message::NotInterested`]. Has a frame type of its own, which older versions skip.
     Quiet {
         /// The blob.
         blob: BlobId,

@@ -95,7 +95,8 @@ pub enum SourceError {
     Protocol(String),
 }
 
-/// Tells `source` that it has sent wrong bytes for `chunk`. Returns whether it lies: it sends wrong bytes again.
+/// Requests `chunk` again from a peer that sent it wrong, and asks the peer to verify it first.
+/// Returns true if the bytes are wrong again: the peer then counts as a liar.
 ///
 /// A node that does not verify the chunk counts as a liar if its copy is damaged.
 pub async fn repeats_wrong_chunk(source: &dyn ChunkSource, blob: &BlobId, chunk: &Chunk) -> bool {

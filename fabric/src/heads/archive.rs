@@ -1,11 +1,11 @@
 //! Archives, which compact many obsolete heads into one signed list.
 //!
-//! A withdrawn name must stay known for ever, because a disk that was off for years still has the head that it has
-//! withdrawn. The head `archive/ID` lists hundreds of such names under one signature, each in about 25 bytes. A table
-//! with an archive holds no head that the archive covers, whichever arrived first. No clock is involved.
+//! A name is *withdrawn* by a head without a target. The withdrawal must stay known for ever, because a disk that was off for
+//! years still has the earlier head. The head `archive/ID` lists hundreds of such names under one signature, each in about
+//! 25 bytes. A table with an archive holds no head that the archive covers, whichever arrived first. No clock is involved.
 //!
-//! An entry covers the archived head, and every head that would have lost against it. It does not cover a build that
-//! was unknown to the archive's signer. Nobody has withdrawn such a build, so the table accepts it under that name.
+//! An entry *covers* the archived head, and every head that would have lost against it. It does not cover an image build
+//! that was unknown to the archive's signer. Nobody has withdrawn such a build, so the table accepts it under that name.
 //!
 //! Programs without support for archives refuse an archive, because it is too long for them.
 
@@ -69,7 +69,8 @@ impl Head {
         self.name.starts_with(Self::ARCHIVE)
     }
 
-    /// Whether an archive can take its place. Otherwise an operator's key could undo what the root key has signed.
+    /// Whether an archive may replace this head.
+    /// Heads that need the root key are excluded, or an operator's key could undo what the root key has signed.
     #[must_use]
     pub fn can_be_archived(&self) -> bool {
         !self.needs_root() && !self.is_archive() && self.generation < GENERATIONS

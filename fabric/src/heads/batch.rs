@@ -5,8 +5,9 @@ use crate::trust::{DatedHead, Head, Signed};
 
 /// Whether a command succeeds although `signed` loses against another head.
 ///
-/// An entry of the log only adds a time, and archives with one name are equal. What the root key signs must not fail
-/// because of an operator: otherwise a stolen key could prevent its revocation by signing all the time.
+/// That is true of three kinds of heads. A `log/` head only records a time. Two archives with one name are equal.
+/// And a head that the root key signs must not fail because of an operator: otherwise a stolen key could prevent its
+/// revocation by signing all the time.
 #[must_use]
 pub fn may_lose(signed: &[u8]) -> bool {
     Signed::<DatedHead>::decode(signed).is_ok_and(|signed| {
@@ -19,10 +20,10 @@ pub fn may_lose(signed: &[u8]) -> bool {
 }
 
 /// Calls `merge` for each of the heads `signed`, in their order.
-/// A head that [may lose](may_lose) and does is tried again at the end, when a revocation may have removed the winner.
+/// If a head that [may lose](may_lose) is refused, it is retried at the end, when a revocation may have removed the winner.
 ///
 /// # Errors
-/// The first [`HeadError`] of another head. Those before it are merged.
+/// The first [`HeadError`] that is not such a tolerated loss. The heads before it stay merged.
 pub fn merge_batch(
     signed: &[impl AsRef<[u8]>],
     mut merge: impl FnMut(&[u8]) -> Result<(), HeadError>,

@@ -18,8 +18,8 @@ const KEY: &str = "key/";
 /// Prefix of the heads that revoke them.
 pub(super) const REVOKED: &str = "revoked/";
 
-/// The generation of every revocation. It outweighs all other heads in the [epoch](Heads::epoch), which therefore
-/// grows although the revocation removes heads.
+/// The generation of every revocation. It outweighs all other heads in the [epoch](Heads::epoch), the sum of all
+/// generations, which therefore grows although the revocation removes heads.
 pub(super) const REVOCATION: u64 = 1 << 48;
 /// The generations that operators may use for one name between two revocations.
 pub(super) const GENERATIONS: u64 = 1 << 32;
@@ -130,6 +130,7 @@ impl Heads {
         now: Option<u64>,
     ) -> Result<Vec<Bytes>, TrustError> {
         let root = root.as_operator()?;
+        // The copies to merge before the revocation, and those that cannot outrank their original and must follow it.
         let mut before = Vec::new();
         let mut after = Vec::new();
         for known in self.signed_by(key) {
@@ -154,7 +155,7 @@ impl Heads {
         self.below(REVOKED).map(|known| &known.bytes)
     }
 
-    /// Refuses a revoked key. That is no offence: the sender may not know of the revocation.
+    /// Refuses a revoked key. The error does not mark the sender as hostile: it may not know of the revocation.
     ///
     /// # Errors
     /// [`TrustError::Invalid`].

@@ -1,7 +1,8 @@
 //! Tracks conflicts between heads. A head is *lost* if another one won whose signer did not know it.
 //!
 //! The winner is in force, on nodes of all releases. The table keeps the loser beside it until an operator signs a head
-//! that replaces both. Whether a head is lost depends only on the two heads, so all tables come to the same result.
+//! that replaces both. Each head has a *history*, which lists the earlier decisions about its name that its signer knew.
+//! So whether a head is lost depends only on the two heads, and all tables come to the same result.
 
 use bytes::Bytes;
 
@@ -67,7 +68,7 @@ impl Heads {
         self.losses += 1;
     }
 
-    /// Drops the lost heads of `name` that its head in force has replaced, and those of revoked keys.
+    /// Drops the lost heads of `name` that do not conflict with the winner, and those of revoked keys.
     pub(super) fn review_lost(&mut self, name: &str) {
         let Some(mut all) = self.lost.remove(name) else { return };
         let Some(winner) = self.get(name) else { return };

@@ -7,8 +7,9 @@
 //! | `admission/revoked/MAC` | any, while vouchers for this machine do not count |
 //! | `revoked-node/ID` | the node, while its key is revoked |
 //!
-//! Vouchers are no heads: a machine gets a new one at each boot, and none is stored. A node learns them from
-//! handshakes, and from the descriptions of members.
+//! Vouchers are not heads: a machine gets a new one at each boot, and none is stored. A node learns them from
+//! handshakes, and from the descriptions of members. A *credential* is what a node presents in a handshake: the signed head
+//! that admits it (its *membership*), or its voucher.
 
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
@@ -95,7 +96,8 @@ impl Heads {
         self.object(&Head::revoked_machine(mac)).is_some()
     }
 
-    /// Returns the voucher of `node`, if that counts.
+    /// Returns the voucher of `node` if it counts.
+    /// It counts if the current admission key signed it, and neither the node nor its machine is revoked.
     #[must_use]
     pub fn voucher_of(&self, node: NodeId) -> Option<Voucher> {
         let (voucher, key) = self.vouchers.get(&node)?;
@@ -129,7 +131,7 @@ impl Heads {
 
     /// Returns what `node` shows in a handshake: its signed membership, else its voucher.
     ///
-    /// That voucher need not count here. A peer may know better, as after the revocation of an operator key.
+    /// The voucher is returned even if this table rejects it. A peer may know better, as after the revocation of an operator key.
     pub(crate) fn credential_of(&self, node: NodeId) -> Option<Vec<u8>> {
         if let Some(membership) = self.membership_of(node) {
             return Some(membership.to_vec());
@@ -172,6 +174,7 @@ impl Heads {
         self.get(name).map(|known| &known.bytes)
     }
 
+    /// Returns the head that has invalidated a voucher, by changing the admission key or by a revocation.
     fn end_of_voucher(&self, credential: &[u8], node: NodeId) -> Option<&Head> {
         let PresentedVoucher { voucher, head, .. } = PresentedVoucher::decode(credential)?;
         let mut then = Self::new(self.trust_root?);

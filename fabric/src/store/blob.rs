@@ -58,7 +58,7 @@ struct State {
     phase: Phase,
     /// Chunks that were dropped as damaged, and are still missing.
     damaged: Bitfield,
-    /// How many were dropped since [`Blob::take_dropped`].
+    /// How many damaged chunks were dropped since the last call of [`Blob::take_dropped`].
     dropped: u32,
 }
 
@@ -121,7 +121,7 @@ impl Blob {
         Self::open_holding(dir, index, |file, index| check::good_chunks(file, index, claimed))
     }
 
-    /// Does the same, and keeps the chunks that `held` returns.
+    /// Opens or creates the blob in `partial/`, and trusts the chunks that `held` returns.
     pub(super) fn open_holding(
         dir: &Arc<Dir>,
         index: BlobIndex,

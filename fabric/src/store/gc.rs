@@ -1,7 +1,8 @@
 //! Garbage collection by mark and sweep.
 //!
-//! Roots are heads, pins, recently added items that nothing names yet, and blobs that are being fetched. Marks go from
-//! objects to the blobs and indexes that they name ([`References`](super::References)), and from blobs to their index.
+//! The GC roots are the store's local heads, its pins (named requests to keep an item), recently added items that nothing
+//! names yet, and blobs that are being fetched. Marks go from objects to the blobs and indexes that they name
+//! ([`References`](super::References)), and from blobs to their index.
 //! All else is garbage, including files that a crash left without an index. If a head or a pin names an object that
 //! cannot be read, nothing is removed, because what that object names is unknown.
 //!

@@ -170,7 +170,7 @@ pub(super) fn fill(blob: &Blob, file: &File, source: &Path) -> Result<(), StoreE
         })?;
         match blob.write_run(first, &bytes) {
             Err(WriteError::Store(error)) => return Err(error),
-            // The blob's index is wrong; that does not concern this import.
+            // The file has the right hash, so a mismatch means that the blob's index is wrong. The import does not fail.
             Err(WriteError::BadChunk { .. } | WriteError::Length { .. }) | Ok(_) => {}
         }
     }

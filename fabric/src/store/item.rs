@@ -1,4 +1,4 @@
-//! The items of a store, and the roots that keep them.
+//! The items of a store, and the roots of garbage collection that keep them from being removed.
 
 use std::fmt;
 

@@ -92,7 +92,8 @@ impl Store {
         }
     }
 
-    /// Marks `item` as recently added and runs `add`. If that fails, the mark is undone.
+    /// Marks `item` as recently added, which protects it from garbage collection, and runs `add`.
+    /// If `add` fails, the mark is undone.
     pub(super) fn adding<T>(
         &self,
         item: Item,

@@ -35,7 +35,7 @@ impl Store {
         blocking(|| get(self.dir(), id)).or_else(|| self.lent_index(id))
     }
 
-    /// Returns the index of a lent blob, which is only in memory.
+    /// Returns the index of a lent blob, whose file is outside of the store. Such an index is only in memory.
     fn lent_index(&self, id: &ObjectId) -> Option<Bytes> {
         let blobs = self.shared.blobs.lock();
         let is_wanted = |blob: &&Arc<Blob>| {

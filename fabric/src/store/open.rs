@@ -116,6 +116,7 @@ pub(super) fn write_index(dir: &Dir, index: &BlobIndex) -> Result<(), StoreError
 
 pub(super) fn read_index(dir: &Dir, id: &BlobId) -> Option<BlobIndex> {
     let mut index = BlobIndex::decode(&objects::get(dir, &index_name(dir, id)?)?).ok()?;
+    // A long index is stored as a blob, the index blob. The object then describes that blob, which contains the real index.
     if index.blob() != *id {
         index = index.decode_inner(&fs::read(dir.blob(&index.blob())).ok()?).ok()?;
     }

@@ -1,4 +1,4 @@
-//! Pins keep a blob, or an object with everything that it names, although no head does.
+//! A pin protects a blob, or an object and everything that it names, from garbage collection, even if no head names it.
 //!
 //! A pin's file has two lines: `blob HASH` or `object HASH`, and the reason.
 

@@ -19,7 +19,7 @@ pub struct VerifyReport {
     pub blobs: usize,
     /// Number of bytes of blobs hashed.
     pub bytes: u64,
-    /// Damaged blobs. The writer made them partial blobs, or removed them if they were lent.
+    /// Damaged blobs. The writer made them partial blobs, or forgot them if their files are outside of the store (`lent`).
     pub damaged: Vec<BlobDamage>,
     /// Damaged objects. The writer removed them.
     pub damaged_objects: Vec<ObjectId>,

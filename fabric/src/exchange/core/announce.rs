@@ -1,4 +1,5 @@
-//! When to announce new cells to the [partners](super::partners).
+//! Decides when this node announces new cells (runs of chunks) to its [partners](super::partners), the neighbours with which
+//! it exchanges announcements.
 //!
 //! A cell that only this node and a seeder hold is announced soon: the swarm waits for it. Common cells are announced
 //! later and together: on a 25 Mbit/s link with 31 neighbours, a message for each cell would take a tenth of the link,
@@ -20,7 +21,8 @@ pub(crate) struct Announcer {
 }
 
 impl Announcer {
-    /// Adds a new cell that `holders` neighbours, including seeders, also hold; 0 if none of them is in our rack.
+    /// Queues a new cell for announcement.
+    /// `holders` counts the neighbours that hold the cell too, including seeders. It is 0 if none of them is in our rack.
     pub(crate) fn add(&mut self, now: Time, cell: u32, holders: u16, tempo: &Tempo) {
         let wait = match holders {
             0 => tempo.sole_wait(),
@@ -37,8 +39,9 @@ impl Announcer {
         self.due
     }
 
-    /// Takes the cells to announce, ascending, if the announcement is due, or if they are the `last` ones: a node may
-    /// leave when it has the whole blob, and the seeder reports that a copy is out.
+    /// Removes and returns the queued cells, ascending, if their announcement is due.
+    /// The `last` cells of a blob are due at once: a node may leave when it has the whole blob, and the seeder needs the
+    /// announcement to report that it has sent one full copy.
     pub(crate) fn take(&mut self, now: Time, last: bool) -> Option<Vec<u32>> {
         if self.due.is_none_or(|due| due > now && !last) {
             return None;

@@ -1,4 +1,7 @@
-//! One blob: the chunks held by this node and by its neighbours.
+//! Tracks which chunks of one blob this node and its neighbours hold.
+//!
+//! A *cell* is a run of chunks, and the unit of requests. A *view* is what this node knows about one neighbour's chunks.
+//! To *import* a cell is to fetch it from another rack. The *governor* decides which cells a seeder offers to which node.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
@@ -32,13 +35,14 @@ pub(crate) struct Blob {
     pub(crate) holders: Vec<u16>,
     /// How many cells no neighbour holds.
     pub(crate) unheld: u32,
-    /// Neighbours in other racks, and the cells that must come from there.
+    /// Neighbours in other racks.
     far: BTreeSet<NeighbourId>,
+    /// The cells that must come from other racks; `None` until a neighbour is in another rack.
     pub(crate) imports: Option<Box<Imports>>,
     pub(crate) fetch: Option<FetchState>,
     /// Cells that are fetched before all others.
     pub(crate) first: Range<u32>,
-    /// Cells that are fetched after those, and that a seeder offers first.
+    /// Cells that are fetched right after `first`, and that a seeder offers first.
     pub(crate) early: Option<Bitfield>,
     /// The part to keep, if this node need not hold the whole blob.
     pub(crate) share: Option<Box<Share>>,
@@ -95,7 +99,7 @@ impl Blob {
     pub(crate) fn tempo(&self, rate: Option<u64>) -> Tempo {
         let partners = tempo::fan_out(rate, self.views.len(), self.imports.is_some());
         let tempo = Tempo::new(&self.grid, rate, self.missing_bytes(), partners);
-        // Among racks a stripe reaches all rack mates at once.
+        // With several racks, a stripe (the adjacent cells of one request) reaches all nodes of a rack without relays.
         if self.imports.is_some() { tempo } else { tempo.with_relays(self.relays) }
     }
 
@@ -104,8 +108,8 @@ impl Blob {
         self.views.entry(neighbour).or_insert_with(|| View::new(&self.grid, self.far.contains(&neighbour)))
     }
 
-    /// Adds `chunks` to those of `neighbour`. `crowd` is true if it fetched them: the governor then counts them
-    /// as having left the seeders.
+    /// Records that `neighbour` holds `chunks`.
+    /// `crowd` is true if the neighbour has fetched them: the governor then counts them as distributed.
     pub(crate) fn add(&mut self, neighbour: NeighbourId, chunks: Range<u32>, crowd: bool) {
         let Self { grid, views, holders, unheld, governor, far, imports, .. } = self;
         let view = views.entry(neighbour).or_insert_with(|| View::new(grid, far.contains(&neighbour)));

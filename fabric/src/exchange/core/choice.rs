@@ -1,4 +1,4 @@
-//! Chooses the cells of one request to one neighbour: a first cell, and the adjacent ones that travel with it.
+//! Chooses the cells (runs of chunks) of one request to one neighbour: a first cell, and adjacent cells to request with it.
 
 use std::ops::Range;
 
@@ -14,7 +14,7 @@ use super::view::View;
 pub(super) struct RequestContext {
     /// A random number, which decides between equally rare cells.
     pub(super) random: u32,
-    /// Most bytes, unless the neighbour has offered more at once.
+    /// The maximum size of the request in bytes, unless the neighbour has offered more at once.
     pub(super) limit: u64,
     /// Whether nothing has arrived for a while: then offers and racks do not restrict the choice.
     pub(super) starving: bool,
@@ -25,9 +25,9 @@ pub(super) struct RequestContext {
 impl Blob {
     /// Returns the cells to request from `neighbour`. Marks the neighbour as exhausted if it has none to give.
     ///
-    /// A super-seeding (`governed`) neighbour is asked for the cells that it has offered. Any other is asked for the
-    /// rarest cell of the first set that has one: the blob's `first` cells, its `early` cells, the cells that this node
-    /// should import for its rack, and all cells. If none has, it is asked for a cell that neighbours hold only in part.
+    /// From a super-seeding (`governed`) neighbour, this node requests the cells that the neighbour has offered. From any
+    /// other, it requests the rarest cell. It tries these sets in order: the blob's `first` cells, its `early` cells, the
+    /// cells that this node should import for its rack, and all cells. Last, it tries cells that neighbours hold only in part.
     pub(super) fn choose(&mut self, neighbour: NeighbourId, context: RequestContext) -> Option<Range<u32>> {
         let fetch = self.fetch.as_ref()?;
         let view = self.views.get_mut(&neighbour)?;
@@ -74,7 +74,7 @@ impl Blob {
             if let Some((cell, picker)) = chosen {
                 let cells =
                     picker.stripe_around(cell, |cells| !view.governed && length(cells) <= context.limit);
-                // A neighbour that has `opened` is a seeder too, so it is no reason to spare this one.
+                // A neighbour that has `opened` (stopped super-seeding) is a seeder too, so it is no alternative to this one.
                 let supplies = |other: &View| !other.opened && !other.failing && other.cells.has(cell);
                 return (!(context.is_last_resort && self.views.values().any(supplies))).then_some(cells);
             }

@@ -1,8 +1,8 @@
 //! Detects neighbours that *crawl*: they are very slow, but steady. Timeouts follow a neighbour's measured speed, so
 //! they do not expire for such a neighbour.
 //!
-//! A crawling neighbour can delay the last cells of a fetch. If it is in this rack, it can also keep the rack from
-//! importing cells from a faster one.
+//! A crawling neighbour can delay the last cells (runs of chunks) of a fetch. If it is in this rack, it can also keep the
+//! rack from importing those cells, that is, from fetching them from a faster neighbour in another rack.
 
 use std::time::Duration;
 
@@ -13,7 +13,7 @@ use super::time::Time;
 
 /// A request is overdue if it takes this many times as long as all requests under way together should.
 const OVERDUE_FACTOR: u32 = 8;
-/// Shortest time after which a request is overdue: a lost packet must not cause a race.
+/// Shortest time after which a request is overdue: a lost packet must not cause a duplicate request to another neighbour.
 const MIN_OVERDUE: Duration = Duration::from_secs(1);
 /// Bytes per second below which other racks are worth asking. Any uplink of a rack gives a node more.
 const CRAWL_RATE: u64 = 500_000;

@@ -1,7 +1,8 @@
 //! Damaged chunks: those that this node has found in its store, and those that a neighbour has sent.
 //!
-//! A neighbour that sends a wrong chunk is asked for it again, and must verify it first. One that sends wrong bytes
-//! again lies, and is banned at once. Any other is left alone while it checks its copy, and banned only if it goes on.
+//! If a neighbour sends a wrong chunk, this node requests the chunk again, and the neighbour must verify it first.
+//! If the bytes are wrong again, the neighbour lies and is banned at once. Otherwise this node pauses its requests while the
+//! neighbour checks its copy, and bans the neighbour only if it keeps sending damaged chunks.
 
 use std::time::Duration;
 
@@ -43,7 +44,7 @@ impl Core {
         blob.ask_all_again();
         let governed = blob.governor.stop();
         self.send_bitfields(id);
-        // Only a complete blob is governed.
+        // Super-seeding needs the whole blob, so tell the neighbours that it has ended.
         for peer in governed.iter().filter_map(|neighbour| self.peers.get(neighbour)) {
             self.outputs.push_back(Output::Send { to: peer.key, message: Message::Open { blob: id } });
         }

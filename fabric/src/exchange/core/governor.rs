@@ -1,7 +1,9 @@
 //! Super-seeding: when many nodes (the *crowd*) fetch a blob at once, the seeder offers each of them different cells
 //! until it has sent one whole copy. The code calls this *governing*.
 //!
-//! While the crowd wants more than the seeder can send, each byte that it sends twice delays the last node. So it
+//! A *cell* is a run of chunks. The *pace* is the number of new cells per second that reach the crowd.
+//!
+//! While the crowd wants more than the seeder can send, each byte that is sent twice delays the last node. So the seeder
 //! offers each cell to one neighbour, which then serves it to the others. When every cell has been announced by the
 //! crowd, all neighbours may request any cell again.
 //!
@@ -41,7 +43,8 @@ const MIN_OFFERS: u32 = 12;
 const MIN_PER_PEER: u32 = 1;
 /// Most stripes under way for each neighbour, on average.
 const MAX_PER_PEER: u32 = 8;
-/// Most for one neighbour. Each rack gets the same part, so the few neighbours in other racks take nearly all offers.
+/// Most stripes under way for any single neighbour.
+/// Each rack gets the same part of the blob, so the few neighbours in other racks take nearly all offers.
 /// What they cannot take goes to the seeder's own rack, whose uplink must then carry it to all others.
 const MAX_FOR_ONE: u32 = 3 * MAX_PER_PEER;
 /// Shortest time after which an offer that was not taken is made to another neighbour. Governing ends when there has
@@ -65,7 +68,7 @@ pub(crate) struct Fetcher<'a> {
 #[derive(Debug, Default)]
 pub(crate) struct Governor {
     active: Option<Active>,
-    /// Whether governing is over until the next crowd: this one holds enough, or no neighbour may get offers.
+    /// Whether governing is over until the next crowd: the present crowd holds enough, or no neighbour may get offers.
     done: bool,
 }
 
@@ -300,7 +303,8 @@ impl Active {
         }
     }
 
-    /// Offers the first of `cells` to `neighbour`, and the following ones as far as they are next and it `lacks` them.
+    /// Offers the first of `cells` to `neighbour`, and returns the range that was offered.
+    /// The range includes the following cells as long as they are next in `to_offer` and the neighbour `lacks` them.
     fn give(
         &mut self,
         now: Time,
@@ -402,7 +406,8 @@ impl Active {
     }
 }
 
-/// Returns how many cells may be offered at once to a crowd of `trusted` neighbours; `ahead` if that is within limits.
+/// Returns how many cells may be on offer at once.
+/// That is `ahead`, clamped to the limits for `trusted` neighbours and stripes of `stripe` cells.
 fn limit(trusted: usize, stripe: u32, ahead: u32) -> u32 {
     let crowd = u32::try_from(trusted).unwrap_or(u32::MAX);
     let least = crowd.saturating_mul(MIN_PER_PEER).max(MIN_OFFERS);

@@ -1,4 +1,7 @@
-//! Imports from other racks: the neighbours' claims, and this node's own.
+//! Sends and handles the claims with which the nodes of a rack avoid importing the same data twice.
+//!
+//! To *import* a cell (a run of chunks) is to fetch it from another rack. A *claim* is the message `Fetching`, with which a
+//! node tells its rack that it imports a cell. The nodes of a rack get their *turn* to import a cell one after the other.
 //!
 //! [`imports`](super::imports) describes the rule.
 
@@ -17,7 +20,7 @@ use crate::exchange::message::Message;
 use crate::id::BlobId;
 
 /// A claim that arrives so soon after our own request has crossed ours: both nodes began at once.
-/// It does not follow the [lag](super::lag): the answer is on its way by then, and a cancellation costs a connection.
+/// This time does not grow with the [lag](super::lag): later the answer is on its way, and a cancellation costs a connection.
 const CROSSING: Duration = Duration::from_millis(150);
 
 /// Number of requests to other racks that have priority: the rack waits for cells that only this node was to fetch.
@@ -35,6 +38,7 @@ impl Blob {
         self.imports.as_deref().is_some_and(wait)
     }
 
+    /// Whether some cell may be imported now. Also true if no neighbour is in another rack.
     pub(crate) fn imports_eligible(&self) -> bool {
         self.imports.as_deref().is_none_or(|imports| imports.eligible().count() > 0)
     }

@@ -1,5 +1,8 @@
 //! Decides which cells of a blob a rack must still import, and which of its nodes fetches each.
 //!
+//! To *import* a cell (a run of chunks) is to fetch it from another rack. A *claim* is the message with which a node tells
+//! its rack that it imports a cell.
+//!
 //! Racks share their uplinks, so each cell should enter a rack about once. A node asks a neighbour in another rack only
 //! for cells that no neighbour in its own rack holds or is importing already. When a cell becomes available in another
 //! rack, the nodes of this rack take turns, in an order that all of them compute from the cell's number and their keys:
@@ -21,20 +24,20 @@ use super::time::Time;
 use super::view::Side;
 use crate::bitfield::Bitfield;
 
-/// Length of a turn without lag. A claim takes longer where ports queue; a node that began at once then cancels
+/// Length of a turn without lag. A claim takes longer if switch ports queue; of two nodes that both began, one then cancels
 /// ([`Core::cancel_crossed_imports`](super::Core::cancel_crossed_imports)). Waiting for the claims instead, 30 ms for
 /// each turn, still imports a tenth of the cells twice, and the last node finishes 4 per cent later.
 ///
-/// It does not follow the rate, because a claim is no faster on a fast link. The first node in the order does not wait.
+/// The length is independent of the rate, because a claim is no faster on a fast link. The first node does not wait.
 const STEP: Duration = Duration::from_millis(5);
 /// Turns after which every node may import: most nodes see only some of the other racks, perhaps not those with the
 /// first turns.
 const MAX_TURNS: u32 = 10;
 /// Time after which a claim ends if the cell has not arrived, without lag.
 const CLAIM: Duration = Duration::from_secs(3);
-/// Lags that a turn lasts longer: the announcement of the cell must reach the node before, and its claim must return.
+/// A turn grows by this multiple of the lag: the cell's announcement must reach the preceding node, and its claim must return.
 const LAGS_IN_STEP: u32 = 3;
-/// Lags that a claim lasts longer: the request, the answer and the announcement of the cell wait too.
+/// A claim lasts longer by this multiple of the lag: the request, the answer and the cell's announcement are delayed too.
 const LAGS_IN_CLAIM: u32 = 4;
 /// Longest wait for a turn, however many nodes come before and whatever the lag.
 const LONGEST_WAIT: Duration = Duration::from_secs(10);

@@ -1,4 +1,5 @@
-//! Checks the messages of neighbours against the blob's index, and applies them to the views.
+//! Checks the messages of neighbours against the blob's index, and applies them to the *views*: this node's records of which
+//! chunks each neighbour holds. A *cell* is a run of chunks, and the unit of requests.
 
 use super::peer::NeighbourId;
 use super::share::RULE;
@@ -114,7 +115,7 @@ impl Core {
             .is_some_and(|view| view.have.count() > 0)
     }
 
-    /// Counts a broken promise or a message that is not valid. Too many of them lead to a ban.
+    /// Counts an offence, such as an invalid message or the denial of an announced chunk. Too many lead to a ban.
     pub(super) fn offence(&mut self, now: Time, neighbour: NeighbourId, why: &str) {
         if self.peers.get_mut(&neighbour).is_some_and(super::peer::Peer::offended) {
             self.ban(now, neighbour, Ban { why: format!("too many offences, the last: {why}"), proof: None });

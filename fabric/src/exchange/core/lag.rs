@@ -1,5 +1,8 @@
 //! Measures how late the claims of a rack arrive.
 //!
+//! With a *claim*, a node tells its rack that it *imports* a cell (a run of chunks): it fetches the cell from another rack.
+//! Two claims *cross* if each node sends its own before the other's arrives.
+//!
 //! A claim takes milliseconds in an idle rack, and up to seconds among nodes that wait for a processor. Each claim for
 //! a cell that this node has begun to import too is a sample. So the measurement needs no message of its own, and
 //! works with nodes of all releases.
@@ -10,7 +13,7 @@ use std::time::Duration;
 
 use super::time::{Time, divide};
 
-/// Delay that the queues of ports explain. The fixed times of [`imports`](super::imports) allow for it.
+/// The normal delay, caused by the queues of switch ports. The fixed times of [`imports`](super::imports) allow for it.
 const USUAL: Duration = Duration::from_millis(50);
 /// Longest sample. A later claim has not crossed ours: its sender has stopped waiting for this node.
 /// This also bounds how long a neighbour that lies can make a rack wait.

@@ -1,7 +1,8 @@
 //! Chooses the *partners* of a fetch: the neighbours with which this node exchanges announcements.
 //!
-//! A few partners use all bandwidth. Each further one costs messages, and delays the others, because a node sends each stripe
-//! to its partners in turn. So a node sends [`Message::Quiet`] to the other neighbours that fetch the blob. A link is
+//! A few partners are enough to saturate the link. Each further one costs messages, and delays the others, because a node
+//! sends each stripe (adjacent *cells*, which are runs of chunks) to its partners one after the other.
+//! So a node sends [`Message::Quiet`] to the other neighbours that fetch the blob. A link between two nodes is
 //! *quiet* when both of its ends have sent that: neither announces new cells, and they exchange bitfields when it ends.
 //!
 //! Both ends rank a link by the same number, so most links that a node chooses are chosen by the other end too.

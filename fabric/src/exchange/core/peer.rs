@@ -1,4 +1,6 @@
-//! One neighbour over all blobs: its speed, how many requests it may have, and whether it may be asked at all.
+//! Tracks one neighbour over all blobs: its speed, how many requests it may have, and whether it may be asked at all.
+//!
+//! A *cell* is a run of chunks. A *stripe* is a group of adjacent cells that are requested together.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -28,7 +30,7 @@ const REQUEST_TIME: Duration = Duration::from_millis(10);
 const FIRST_BACKOFF: Duration = Duration::from_millis(250);
 /// Longest backoff: a machine that reboots is back in about this time.
 const MAX_BACKOFF: Duration = Duration::from_secs(10);
-/// Broken promises or invalid messages that lead to a ban.
+/// Number of offences (invalid messages, or denials of announced chunks) that leads to a ban.
 /// Honest mistakes (two messages that crossed) are rare and do not add up to this many.
 const MAX_OFFENCES: u32 = 32;
 /// Most unknown blobs for which a peer's interest is remembered.
@@ -121,7 +123,7 @@ impl Peer {
         }
     }
 
-    /// Whether another request may go to it now, for cells that it `offered` or for any.
+    /// Whether the peer may get another request now. `offered` is true if the request is for cells that it has offered.
     pub(crate) fn takes_more(&self, now: Time, work: &Workload, offered: bool) -> bool {
         let least = if offered && self.failures == 0 { OFFERED_DEPTH } else { 0 };
         // Request no more than the peer has sent so far: the queue of an idle link takes the first bytes at once, and
@@ -137,19 +139,20 @@ impl Peer {
         self.backoff_until <= now
     }
 
-    /// Whether it may be asked for late `bytes`: it is idle, and not known to need more than `longest`.
+    /// Whether the peer may get a duplicate of a request for `bytes` that is late at another peer.
+    /// The peer must be idle, and not known to need more time than `longest`.
     pub(crate) fn may_race(&self, now: Time, bytes: u64, longest: Duration) -> bool {
         let is_slow = self.is_outrun || self.rate.per_second().is_some() && self.expected(bytes) > longest;
         self.requests == 0 && self.ready(now) && !is_slow
     }
 
+    /// Returns the pipeline depth: how many requests may be under way to the peer.
     fn depth(&self, work: &Workload) -> u32 {
         if self.failures > 0 {
             return 1;
         }
         let ahead = self.worth(work, LEAD) / work.stripe.max(1);
-        // In a swarm all nodes have as many requests under way, and one that was slower once would stay behind to the
-        // end.
+        // A node that is behind makes one more request. With the same depth as all others, it would never catch up.
         let floor = (MIN_SPREAD / work.suppliers.max(1)).max(1 + u32::from(work.behind));
         floor.saturating_add(u32::try_from(ahead).unwrap_or(MAX_DEPTH)).min(MAX_DEPTH)
     }

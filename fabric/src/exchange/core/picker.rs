@@ -1,5 +1,5 @@
-//! Picks the cell to request from a peer: the rarest one that it holds, that this node lacks and that has not been
-//! requested.
+//! Picks the cell (a run of chunks) to request from a peer: the rarest one that the peer holds, that this node lacks and that
+//! has not been requested.
 //!
 //! Works on whole words of the bitfields, so one choice costs a pass over cells / 64 words and a look at each
 //! candidate.
@@ -83,6 +83,7 @@ impl Picker<'_> {
             && [self.only, self.among].into_iter().flatten().all(|set| set.has(cell))
     }
 
+    /// Returns word `index` of the bitfield of all cells that `allows` accepts.
     fn word(&self, index: usize) -> u64 {
         let word = |bits: &Bitfield| bits.words().get(index).copied().unwrap_or(0);
         let sets = self.only.map_or(u64::MAX, word) & self.among.map_or(u64::MAX, word);

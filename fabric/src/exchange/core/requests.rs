@@ -1,4 +1,7 @@
-//! Requests under way: their results, failures and timeouts.
+//! Handles the results, failures and timeouts of requests under way (*flights*).
+//!
+//! A request covers *cells*, which are runs of chunks. Near the end of a fetch, a late request may be *raced*: this node
+//! requests the same cells from a second peer, and cancels the slower request.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -70,6 +73,7 @@ impl Core {
             Err(failure) => self.failed(now, id, &flight, failure),
         }
         let lacks = |fetch: &FetchState| flight.cells.clone().any(|cell| fetch.missing.has(cell));
+        // Whether some cells of the request are still missing, and must be requested again.
         let mut again = false;
         if let Some(blob) =
             self.blobs.get_mut(&flight.blob).filter(|blob| blob.fetch.as_ref().is_some_and(lacks))
@@ -265,7 +269,8 @@ impl Core {
     /// Returns when the next request expires or may be raced, a backoff ends, or a fetch starves.
     pub(super) fn request_deadline(&self) -> Option<Time> {
         let flights = self.expiries.first().map(|&(deadline, _)| deadline);
-        // A late answer also ends the sparing of a seeder.
+        // A late answer matters at the end of a fetch, and also while this node avoids a seeder that has stopped
+        // super-seeding (`opened`): it then asks that seeder again.
         let minds_delays = |blob: &Blob| {
             blob.fetch.as_ref().is_some_and(FetchState::all_asked)
                 || blob.views.values().any(|view| view.opened)

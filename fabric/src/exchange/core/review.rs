@@ -1,6 +1,7 @@
 //! Adapts this node's share of a blob when the set of sharing nodes changes: which chunks to drop, which to fetch.
 //!
-//! [`share`](super::share) describes the rule.
+//! [`share`](super::share) describes the rule. It decides about whole *parts* of a blob, which consist of *cells* (runs of
+//! chunks).
 
 use std::collections::BTreeMap;
 use std::ops::Range;
@@ -24,11 +25,11 @@ pub struct ShareReport {
     pub copies: u8,
     /// Verified bytes held.
     pub held: u64,
-    /// Bytes that this node must hold by its rank.
+    /// Bytes that the sharing rule assigns to this node.
     pub wanted: u64,
-    /// Bytes of these that it lacks.
+    /// Bytes of `wanted` that this node lacks.
     pub lacking: u64,
-    /// Bytes of these that it does not fetch because there is no room.
+    /// Bytes of `lacking` that this node does not fetch because there is no room.
     pub no_room: u64,
 }
 

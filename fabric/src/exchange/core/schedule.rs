@@ -1,9 +1,13 @@
 //! Chooses which neighbour to ask for which cells.
 //!
-//! For each fetch, the highest priority first, every neighbour with room gets a request for the rarest cell that it
-//! holds. Peers with the fewest chunks are asked first: other nodes ask them least. So the seeder is asked last. A
-//! seeder that governs a crowd is asked only for the cells that it offers. Afterwards it is spared: the crowd has
-//! each cell, and the seeder's link may be needed for machines that boot.
+//! For each fetch, the highest priority first, every neighbour with room gets a request for the rarest cell (run of chunks)
+//! that it holds. Peers with the fewest chunks are asked first: other nodes ask them least. So the seeder is asked last.
+//!
+//! When many nodes (the *crowd*) fetch at once, the seeder *governs* them (super-seeding): they request only the cells that it
+//! offers. When it has stopped (`opened`), they *spare* it, that is, they prefer each other: the crowd has each cell, and the
+//! seeder's link may be needed for machines that boot.
+//!
+//! To *race* a late request is to send it to a second peer too. To *import* a cell is to fetch it from another rack.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -27,9 +31,9 @@ const MIN_CELLS: u64 = 16;
 pub(super) const STARVING: Duration = Duration::from_secs(1);
 /// Most cells with several requests at the end of a fetch.
 const MAX_RACES: usize = 4;
-/// A seeder that has sent its first copy is spared while the rest takes at most this part of the time so far.
+/// A seeder that has sent its first copy is spared while the rest of the fetch takes less than 1/N of the time so far.
 const SPARE_PART: u64 = 2;
-/// A node that lags by this part of the blob makes more requests.
+/// A node that is behind its neighbours by more than 1/N of the blob makes more requests.
 const BEHIND_PART: u64 = 50;
 
 /// Neighbours are sorted by the part of the blob that they hold, in eighths.
@@ -50,7 +54,7 @@ struct Candidate {
 }
 
 impl Candidate {
-    /// Whether other nodes wait for the answer: then the bytes under way do not delay the request.
+    /// Whether other nodes wait for the answer. Such a request may exceed the budget of bytes under way.
     fn urgent(&self) -> bool {
         !self.offers_nothing || !self.imports_nothing
     }
@@ -137,6 +141,7 @@ impl Core {
         }
     }
 
+    /// Counts the neighbours that hold chunks of `blob`, are not in backoff, and announce their new cells.
     fn suppliers(&self, now: Time, blob: &Blob) -> u32 {
         let is_ready =
             |neighbour: &NeighbourId| self.peers.get(neighbour).is_some_and(|peer| peer.ready(now));

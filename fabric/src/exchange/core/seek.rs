@@ -1,8 +1,8 @@
 //! Detects that this node needs more neighbours.
 //!
 //! Where every node holds a part of a blob, all neighbours of a node may lack the same chunks. The core then publishes
-//! an event, and the node dials more peers. It does not while chunks arrive: in a flash crowd the missing ones are on
-//! their way. It also asks the neighbours that have denied a request what they really hold.
+//! an event, and the node dials more peers. There is no event while chunks arrive: in a flash crowd the missing ones are on
+//! their way. A stalled fetch also requests a new bitfield from each neighbour that lacked a chunk that it had announced.
 
 use std::time::Duration;
 

@@ -1,7 +1,7 @@
 //! The share of a blob that a node keeps when it does not need the blob any more.
 //!
 //! Together the shares hold all chunks. There is no coordinator. A blob has *parts*, and for each part one hash ranks
-//! all nodes (rendezvous hashing: Thaler, Ravishankar 1998). A node that shares
+//! all nodes (rendezvous hashing: Thaler, Ravishankar 1998). With k as the required number of copies, a node that shares
 //! - wants the parts for which fewer than k of the sharing neighbours rank above it, and fetches the missing ones;
 //! - drops a part only when k sharing neighbours that rank above it *announce that they hold it*.
 //!

@@ -1,4 +1,7 @@
-//! Sends the neighbours announcements of new cells, interest in blobs, and a seeder's offers.
+//! Sends the neighbours announcements of new cells (runs of chunks), interest in blobs, and a seeder's offers.
+//!
+//! A node that is *interested* in a blob receives announcements about it. When many nodes (the *crowd*) fetch a blob at once,
+//! its seeder *governs* them: it offers each of them different cells (super-seeding).
 
 use std::collections::BTreeMap;
 
@@ -17,7 +20,7 @@ use crate::id::BlobId;
 /// Most runs in one message: with its framing about 20 KiB, well below the limit of a message.
 const MAX_RUNS: usize = 4096;
 
-/// Fetching neighbours per seeder from which they count as a crowd. A single one may request any chunk.
+/// Minimum number of fetching neighbours per seeder that counts as a crowd. A single one may request any chunk.
 const CROWD: usize = 2;
 
 impl Core {
@@ -94,6 +97,7 @@ impl Core {
     /// its first copy spread.
     fn update_interest(&mut self, id: BlobId) {
         let Some(blob) = self.blobs.get_mut(&id) else { return };
+        // Whether the neighbours together hold a full copy.
         let out = blob.unheld == 0;
         let watching =
             blob.complete() && (!out || blob.governor.governing()) && blob.views.values().any(View::fetching);

@@ -1,5 +1,8 @@
 //! Derives the delays of a transfer and the length of its requests from the measured rate.
 //!
+//! A *cell* is a run of chunks. A *stripe* is a group of adjacent cells that are requested together. *Partners* are the
+//! neighbours with which a node exchanges announcements. A constant that ends in `_PART` is a divisor: 25 means 1/25.
+//!
 //! A delay is a part of the time that the whole blob takes, so it costs the same per cent on every link. The upper
 //! limits apply to large blobs, the lower ones are what timers and round trips allow.
 
@@ -14,7 +17,7 @@ const RARE_PART: u64 = 100;
 /// eighth of what is done or left, down to [`LEAST_PART`] of the blob.
 const EDGE_PART: u64 = 8;
 const LEAST_PART: u64 = 3000;
-/// Limits of that delay. Timers have a resolution of 1 ms.
+/// Minimum and maximum delay of a rare cell's announcement. Timers have a resolution of 1 ms.
 const RARE_WAIT: (Duration, Duration) = (Duration::from_millis(1), Duration::from_millis(100));
 /// A common cell waits this many times as long as a rare one.
 const COMMON_FACTOR: u32 = 3;
@@ -36,11 +39,12 @@ const MAX_STRETCH: u32 = 5;
 /// in turn, so at the end the last one waits for a stripe of each.
 const STRIPES: u64 = 32;
 const STRIPES_LEFT: u64 = 4;
-/// The number of partners that counts for that: more may come, and a node in a rack has about the upper one.
+/// Minimum and maximum number of partners that the length of a stripe allows for.
+/// There is a minimum because more partners may come. A node in a rack has about the maximum.
 const FAN_OUT: (u64, u64) = (8, 64);
 /// Partners that a node chooses on a slow link. With fewer, a link often waits because no partner has anything new.
 const PARTNERS: u64 = 12;
-/// Bytes per second of the link for which it chooses one more: 100 Mbit/s. On a fast link messages cost little.
+/// A node chooses one more partner for each multiple of this rate (100 Mbit/s). On a fast link messages cost little.
 const RATE_PER_PARTNER: u64 = 12_500_000;
 
 /// Returns how many [partners](super::partners) a node chooses that receives `rate` bytes per second.
@@ -106,12 +110,12 @@ impl Tempo {
         self.time_for(bytes, (RARE_WAIT.0, divide(stretch(RARE_WAIT.1, self.rate), self.relays)))
     }
 
-    /// Returns the same for a cell that many nodes hold.
+    /// Returns how long the announcement of a cell that many nodes hold may wait.
     pub(crate) fn common_wait(&self) -> Duration {
         self.rare_wait() * COMMON_FACTOR
     }
 
-    /// Returns the same for a cell that no other node of our rack holds.
+    /// Returns how long the announcement of a cell that no other node of our rack holds may wait.
     pub(crate) fn sole_wait(&self) -> Duration {
         divide(self.rare_wait(), SOLE_DIVISOR).max(RARE_WAIT.0)
     }

@@ -1,4 +1,7 @@
 //! The chunks that one neighbour holds of one blob, according to its messages.
+//!
+//! A *cell* is a run of chunks, and the unit of requests. A seeder *governs* (super-seeds) when many nodes fetch at once: it
+//! offers each of them different cells. To *import* a cell is to fetch it from another rack.
 
 use std::collections::VecDeque;
 use std::ops::Range;
@@ -16,6 +19,7 @@ pub(crate) enum Side {
     Near,
     /// In another rack.
     Far,
+    /// The neighbour does not count as a holder: see `View::side`.
     Nowhere,
 }
 
@@ -42,7 +46,7 @@ pub(crate) struct View {
     pub(crate) have: Bitfield,
     /// Cells all of whose chunks the neighbour holds.
     pub(crate) cells: Bitfield,
-    /// Chunks in those cells.
+    /// Number of chunks in `cells`.
     whole: u32,
     /// The neighbour wants to know which chunks we hold.
     pub(crate) interested: bool,
@@ -50,7 +54,7 @@ pub(crate) struct View {
     pub(crate) quiet: bool,
     /// The neighbour keeps a share of the blob, by the same rule as this node.
     pub(crate) sharing: bool,
-    /// The neighbour answers only requests for what it offers.
+    /// The neighbour wants requests only for the cells that it offers.
     pub(crate) governed: bool,
     /// The neighbour has stopped governing, because one full copy was out or nobody took its offers.
     pub(crate) opened: bool,
@@ -91,11 +95,11 @@ impl View {
         }
     }
 
-    /// Returns where its cells count.
+    /// Returns whether the neighbour counts as a holder in our rack, in another rack, or not at all.
     ///
     /// A seeder that governs does not count as a holder. One that has governed counts only for other racks, which must
-    /// import what it alone holds. Its own rack would wait for its uplink, while all other nodes together hold the same
-    /// cells.
+    /// import what it alone holds. If it counted in its own rack, that rack would wait for the seeder's uplink, although
+    /// the other nodes together hold the same cells.
     pub(crate) fn side(&self) -> Side {
         match (self.failing || self.governed, self.far) {
             (true, _) => Side::Nowhere,

@@ -76,7 +76,8 @@ impl ExchangeHandle {
         self.command(Command::First(blob.id(), blob.index().covering(range))).await;
     }
 
-    /// Fetches these `chunks` of a blob after those of [`Self::first`], and offers them to a crowd before its others.
+    /// Gives `chunks` the second priority within their blob, after the bytes of [`Self::first`].
+    /// When many nodes fetch the blob at once, a seeder offers these chunks before all others.
     ///
     /// A later call replaces them. Does nothing unless the blob is being fetched or served.
     pub async fn early(&self, blob: BlobId, chunks: Bitfield) {
@@ -194,6 +195,7 @@ impl ExchangeHandle {
         self.commands.closed().await;
     }
 
+    /// Queues `command` for the task; false if the exchange has ended.
     async fn command(&self, command: Command) -> bool {
         self.commands.send(command).await.is_ok()
     }

@@ -48,7 +48,7 @@ pub(super) enum Command {
     Shutdown,
 }
 
-/// A blob of the store and its cells.
+/// A blob of the store and its division into cells, the runs of chunks that the core requests.
 pub(super) struct KnownBlob {
     blob: SharedBlob,
     grid: Arc<Grid>,
@@ -248,7 +248,7 @@ impl Task {
         let now = self.now();
         let id = known.grid.blob();
         let blob = Arc::clone(&known.blob);
-        // Another index of the same blob has replaced the store's blob: its fetch starts again.
+        // If the store has replaced the blob by one with another index, the running fetch is not joined: a new one starts.
         let old = self.blobs.get_mut(&id).filter(|old| Arc::ptr_eq(&old.blob, &blob));
         if let Some(running) = old.and_then(|old| old.fetch.as_mut()) {
             if priority > running.priority {

@@ -63,7 +63,9 @@ pub(super) struct RouteChoice {
     retry: Time,
     pause: Duration,
     probing: bool,
+    /// How many requests and probes the first route has answered.
     answers: u64,
+    /// Requests in a row that were cancelled while the first route answered nothing, and when the last was cancelled.
     silences: u32,
     silent_at: Time,
     /// The last change reported was the one to the second route.

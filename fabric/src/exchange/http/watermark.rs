@@ -1,8 +1,8 @@
 //! Sets how many bytes must arrive before a connection's task wakes (`SO_RCVLOWAT`, socket(7)).
 //!
-//! On a slow link each segment would wake it: twenty times for one cell, on every neighbour's connection. With the rest
-//! of the answer as the mark it wakes once or twice. A sender may pause in the middle of an answer, so after
-//! [`TIMEOUT`] the task reads the bytes that have arrived.
+//! On a slow link each TCP segment would wake the task: twenty times for one cell (the unit of requests), on every
+//! neighbour's connection. With the rest of the answer as the low-water *mark*, the task wakes once or twice.
+//! A sender may pause in the middle of an answer, so after [`TIMEOUT`] the task reads the bytes that have arrived.
 
 use std::time::Duration;
 

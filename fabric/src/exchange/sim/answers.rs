@@ -1,4 +1,6 @@
-//! Requests and their answers, which may be complete, cut off or wrong.
+//! Simulates requests for chunks and their answers, which may be complete, cut off or wrong.
+//!
+//! A `life` (an `Incarnation`) is one run of a simulated node, from its start until it dies.
 
 use std::sync::Arc;
 

@@ -1,5 +1,7 @@
 //! The network model: full-duplex links around switches, and racks with shared uplinks.
 //!
+//! A *flow* models one direction of a TCP connection. A *quantum* is the slice of an answer that a link sends at a time.
+//!
 //! A node's uplink serves its flows in turn, a quantum at a time. A quantum to another rack then waits for the uplinks
 //! of both racks; finally every quantum waits for the receiver's downlink. A flow has a bounded window of quanta under
 //! way, so that a busy receiver slows its senders down and they serve others meanwhile, like TCP flows that share

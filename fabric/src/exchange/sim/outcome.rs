@@ -1,4 +1,6 @@
-//! The results of a scenario, and the figures computed from them.
+//! The results of a simulated scenario, and the figures computed from them.
+//!
+//! Most figures are relative to the *bound*: the time in which the slowest link carries one copy of the blob.
 
 use crate::exchange::core::Time;
 
@@ -22,7 +24,7 @@ pub struct Outcome {
     pub times: Vec<Option<u64>>,
     /// For each fetching node the time when it was complete.
     pub ends: Vec<Option<Time>>,
-    /// Bytes that each node sent, the origin first; heads and messages included.
+    /// Bytes that each node sent, the origin first; headers and messages included.
     pub sent: Vec<u64>,
     /// Bytes that each rack received from others.
     pub imported: Vec<u64>,

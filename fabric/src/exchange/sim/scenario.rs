@@ -211,15 +211,15 @@ impl Scenario {
         self
     }
 
-    /// Returns S/B: the microseconds in which the slowest link carries one copy of the blob.
+    /// Returns the microseconds in which the slowest link carries one copy of the blob (size / bandwidth).
     #[must_use]
     pub fn bound(&self) -> u64 {
         self.size.saturating_mul(1_000_000) / self.slowest()
     }
 
-    /// Returns the least possible microseconds until every node has its copy of a blob of `pieces`.
+    /// Returns the least possible microseconds until every node has the blob, if it has `pieces` pieces.
     ///
-    /// That is the start, then S/B with headers, and one more piece for each doubling until all nodes are reached
+    /// That is `start`, plus the time of one copy with headers, plus one piece for each doubling until all nodes are reached
     /// (Mundinger, Weber, Weiss, J. Sched. 2008).
     #[must_use]
     pub fn least(&self, pieces: u32) -> u64 {
@@ -247,7 +247,7 @@ impl Scenario {
         Swarm::new(self, None).run(watch)
     }
 
-    /// Does the same with the neighbours that `links` give, which are sorted by time, instead of random ones.
+    /// Runs the simulation like `run_watched`, but `links` decide which nodes are neighbours. They must be sorted by time.
     #[must_use]
     pub fn run_linked(&self, links: &[Link], watch: &mut dyn FnMut(&Sample)) -> Outcome {
         Swarm::new(self, Some(links)).run(watch)

@@ -21,7 +21,7 @@ use crate::id::{BlobId, Hash};
 /// Bytes that a link sends at a time, about a cell of a small blob.
 /// Halving it changes the time of the last node by 0.5 % and causes 50 % more events.
 const MIN_QUANTUM: u64 = 32 * 1024;
-/// Fewest quanta in a cell.
+/// Quanta (the slices that a link sends at a time) in a cell, the unit of requests, unless `MIN_QUANTUM` makes them fewer.
 const QUANTA: u64 = 4;
 /// Samples of the progress within the time that the slowest link needs for one copy of the blob.
 const SAMPLES: u64 = 200;

@@ -1,4 +1,4 @@
-//! Neighbours, racks, link rates and chunk lengths.
+//! Generates the neighbours, racks, link rates and chunk lengths of a simulated scenario.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;

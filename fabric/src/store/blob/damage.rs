@@ -16,7 +16,7 @@ use crate::store::verify::verify_blob;
 
 /// Chunks of one blob that are hashed per second because clients ask for it: 8 MiB at most.
 const CHECKS_PER_SECOND: u32 = 64;
-/// What bounds the checks that other nodes cause.
+/// Rate-limits the chunk checks that other nodes request.
 #[derive(Default)]
 pub(super) struct Checks {
     /// When the current second began, and the checks in it.
@@ -79,7 +79,8 @@ impl Blob {
     }
 
     /// Removes `bad` chunks, which makes a complete blob a partial one.
-    /// A lent blob cannot be repaired and is forgotten. A reader of the store only stops trusting the chunks.
+    /// A lent blob, whose file is outside of the store, cannot be repaired and is forgotten.
+    /// A read-only store only stops trusting the chunks.
     pub(in crate::store) fn drop_chunks(&self, bad: &[Run]) -> Result<(), StoreError> {
         let _writing = self.writing.write();
         let before = self.have();

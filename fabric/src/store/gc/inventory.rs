@@ -18,7 +18,7 @@ use crate::store::item::Item;
 /// Unit of `st_blocks` (bytes).
 const BLOCK: u64 = 512;
 
-/// All blobs and objects in the directory; lent blobs are not in it.
+/// All blobs and objects in the directory. Lent blobs, whose files are outside of the store, are not included.
 pub(in crate::store) struct Inventory {
     pub(in crate::store) blobs: BTreeMap<BlobId, BlobUsage>,
     pub(in crate::store) objects: BTreeMap<ObjectId, u64>,

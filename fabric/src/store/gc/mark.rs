@@ -1,4 +1,4 @@
-//! Marks all items that the roots lead to.
+//! The mark phase of garbage collection: finds all blobs and objects that are reachable from the GC roots.
 
 use std::collections::{BTreeMap, BTreeSet};
 
