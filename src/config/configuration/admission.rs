@@ -1,4 +1,6 @@
-//! The field `admit`, and the secret that `config set` signs with it. [`crate::list`] and [`crate::vouch`] have the rules.
+//! Reads the field `admit`, which says how machines become members. [`crate::list`] and [`crate::vouch`] have the rules.
+//!
+//! With `admit = "listed"`, `config set` also signs the *list secret*, from which the keys of listed machines are derived.
 
 use fabric::heads::Heads;
 use fabric::trust::ConfigurationFiles;
@@ -7,8 +9,8 @@ use pxe::dhcp::config::{ClientMatch, MachineId};
 
 use super::Configuration;
 
-/// The signed file with the secret of the list, in hexadecimal digits. Stored configurations have this name, and no
-/// program reads such a file as a text or exports it.
+/// The name of the signed file that holds the list secret, in hexadecimal digits. Stored configurations use this name.
+/// Programs neither parse a file with such a name as TOML, nor export it.
 pub(crate) const SECRET_FILE: &str = "bootfabric.edition-0";
 
 /// Reads the secret among the `signed` files.
@@ -17,7 +19,7 @@ pub(super) fn secret(signed: &ConfigurationFiles) -> Option<[u8; 32]> {
 }
 
 impl Configuration {
-    /// Whether members admit the machines that it lists.
+    /// Whether members admit the machines that this configuration lists.
     pub fn admits_listed(&self) -> bool {
         self.admit == Some(Admit::Listed)
     }
@@ -32,7 +34,7 @@ impl Configuration {
         self.admit.unwrap_or_else(|| Admit::default_of(heads)) == Admit::Members
     }
 
-    /// Returns the secret of the list, if this is a signed configuration that admits by it.
+    /// Returns the list secret, if this configuration is signed and has `admit = "listed"`.
     pub(crate) fn list_secret(&self) -> Option<[u8; 32]> {
         self.list_secret.filter(|_| self.admits_listed())
     }

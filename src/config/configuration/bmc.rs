@@ -1,4 +1,6 @@
-//! The BMCs of machines: where each is, and how to log in. Nodes use only `mac` and `address`, for DHCP.
+//! Checks the `bmc` tables: where each machine's BMC is, and how to log in. Nodes use only `mac` and `address`, for DHCP.
+//!
+//! A *layer* is the settings of one section, such as `[all]`. A *range* is a section for several machines: `[node."n[01-32]"]`.
 //!
 //! A configuration has no BMC passwords, because all nodes can read it.
 
@@ -275,7 +277,7 @@ fn host(text: &str) -> Result<String, String> {
 /// The names of the machines that share a BMC, by `bmc.system`.
 type Systems = BTreeMap<Option<String>, String>;
 
-/// Gives machines their BMCs, and finds two that would share one.
+/// Builds the BMC of each machine from its merged fields, and reports two machines that would share one.
 #[derive(Default)]
 pub(super) struct Bmcs {
     /// The machines at each address and port. A protocol's default port is `None`, so that IPMI and Redfish at one address

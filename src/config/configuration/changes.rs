@@ -1,8 +1,10 @@
-//! Decides for which machines a new configuration changes anything. `config diff`, waves and policies all ask here.
+//! Decides for which machines a new configuration changes anything. `config diff`, waves and policies all use this module.
 //!
 //! It compares what each machine would get: its boot, its merged settings with their files, and the output of its
 //! templates. Where the configuration cannot tell, as with a machine's distribution, a possible change counts.
 //! `/etc/hosts` is left out, because all machines have the same.
+//!
+//! A *side* is the old or the new configuration. A machine's *answers* are its DHCP replies.
 
 mod templates;
 
@@ -46,7 +48,7 @@ impl Cause {
         matches!(self, Self::KernelArgs | Self::Image | Self::Address | Self::UserData)
     }
 
-    /// Names it for `machine`.
+    /// Describes what changes for `machine`, as a part of a message.
     pub(super) fn describe(&self, machine: Name<'_>) -> String {
         let name = machine.unwrap_or("unlisted machines");
         match self {
@@ -189,7 +191,7 @@ impl<'a> Pair<'a> {
         before == after && own_before == own_after
     }
 
-    /// Compares what `machine` gets before its distribution is known.
+    /// Returns the first change in what `machine` gets before its distribution is known, such as its image or its network.
     fn of_boot(&self, machine: Name<'_>, has_same_answers: bool) -> Option<Cause> {
         let Self { old, new, .. } = *self;
         if self.has_same_list {
@@ -232,6 +234,7 @@ impl<'a> Pair<'a> {
         (!is_same).then_some(Cause::Settings)
     }
 
+    /// Compares the merged settings of `machine`. The result is cached for machines with the same layers.
     fn of_system(&mut self, machine: Name<'_>) -> &System {
         let sides = [self.old, self.new];
         let layers = sides.map(|side| {

@@ -1,4 +1,7 @@
 //! Validates and interprets a configuration. Reports all errors at once.
+//!
+//! A *layer* is the settings of one section, such as `[all]`. A `place` is the path of a section or a field, such as
+//! `group.gpu`, and `at` is a byte range in the TOML files. Error messages use both.
 
 use std::collections::{BTreeMap, BTreeSet, HashSet};
 use std::mem::take;
@@ -181,12 +184,12 @@ impl<'a> Checker<'a> {
         self.problems.push(Problem::new(self.texts, &at, field, why));
     }
 
-    /// Returns the value, or adds a problem.
+    /// Returns the value of `result`, or records its error as a problem of `field`.
     pub(super) fn take<T>(&mut self, at: Range<usize>, field: &str, result: Result<T, String>) -> Option<T> {
         result.map_err(|why| self.problem(at, field.to_owned(), why)).ok()
     }
 
-    /// Applies all but the list of machines to `base`. Returns the layer of `[all]`, and those of the groups.
+    /// Applies everything except the list of machines to `base`. Returns the layer of `[all]`, and the layer of each group.
     fn common(
         &mut self,
         written: &mut Written,
@@ -387,6 +390,7 @@ impl<'a> Checker<'a> {
         all
     }
 
+    /// Parses each string of a field with `read`. Returns `None` if the field is not set, or after recording a problem.
     pub(super) fn list<T>(
         &mut self,
         field: &str,

@@ -11,8 +11,10 @@ use super::text::{Texts, is_text};
 use crate::configuration::changes::{self, Cause};
 use crate::configuration::{Configuration, excerpt};
 
-/// Steps for one template on one side: about a second, or a list of 1,500 machines for each of them. The work for such a
-/// list grows with the square of the machines, and would take minutes for 10,000.
+/// The budget of engine steps for rendering one template in one configuration: about a second.
+///
+/// That is enough to render a list of 1,500 machines for each of those machines. The work for such a list grows with the
+/// square of the number of machines, and would take minutes for 10,000.
 const TEMPLATE_STEPS: u64 = 30_000_000;
 
 /// The difference between two configurations.
@@ -154,7 +156,7 @@ pub fn printable(files: &ConfigurationFiles) -> BTreeSet<String> {
     &public - &secrets(files)
 }
 
-/// Returns the texts of all fields with one of these endings.
+/// Returns the string values of all fields whose path has one of these `endings`, such as `.secret`.
 pub(crate) fn named_by(files: &ConfigurationFiles, endings: &[&str]) -> BTreeSet<String> {
     let words: Vec<&str> = endings.iter().map(|ending| ending.trim_start_matches('.')).collect();
     let mut named = fields(&excerpt::mentioning(files, &words));
@@ -162,7 +164,7 @@ pub(crate) fn named_by(files: &ConfigurationFiles, endings: &[&str]) -> BTreeSet
     named.values().filter_map(|value| value.as_str().map(str::to_owned)).collect()
 }
 
-/// Returns the fields of each of the valid `versions`. Most of those that are the same in all are left out.
+/// Returns the fields of each of the valid `versions`. Leaves out most fields that are the same in all versions.
 pub(super) fn differing_fields(versions: &[&ConfigurationFiles]) -> Vec<BTreeMap<String, toml::Value>> {
     let found: Vec<_> = excerpt::differing(versions).iter().map(fields).collect();
     // Only the whole text tells whether a section is empty.

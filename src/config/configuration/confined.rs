@@ -1,7 +1,9 @@
 //! Proves that a change of the configuration stays within some groups, for a proposer who is not trusted.
 //!
-//! Each function names something that does change outside of them, or of which it cannot prove that it stays.
-//! [`of_others`] is about today's machines. [`of_sections`] and [`of_files`] also protect those that are added later.
+//! Each public function returns a change that reaches outside of those groups, or that it cannot prove to stay inside.
+//! [`of_others`] checks the existing machines. [`of_sections`] and [`of_files`] also protect machines that are added later.
+//!
+//! The *inventory* is what all machines share, such as the list of machines, their addresses and the networks.
 
 use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::sync::Arc;
@@ -18,7 +20,7 @@ use crate::configuration::system::Os;
 use crate::configuration::template::Reach;
 use crate::configuration::{Configuration, names, stored};
 
-/// Names a change of what all machines share: which ones exist, their groups, addresses, BMCs and rules, and the networks.
+/// Describes a change of the inventory: the machines, their groups, addresses, BMCs and rollout rules, and the networks.
 pub fn of_inventory(old: &Configuration, new: &Configuration) -> Option<String> {
     let [old_names, new_names] = [old, new].map(|side| side.names().collect::<BTreeSet<_>>());
     let list =
@@ -109,7 +111,7 @@ fn users(configuration: &Configuration, files: &BTreeSet<String>) -> BTreeMap<St
     users
 }
 
-/// Names a change for one of the `others`, of which `None` stands for unlisted machines.
+/// Describes a change for one of the `others`, the machines that must not change. In that list, `None` is any unlisted machine.
 pub fn of_others(old: &Configuration, new: &Configuration, others: &[Option<&str>]) -> Option<String> {
     let causes = changes::find([old, new], others.iter().copied(), u64::MAX);
     others.iter().find_map(|machine| Some(causes.get(machine)?.describe(*machine)))
@@ -221,7 +223,7 @@ pub fn of_files(old: &Configuration, new: &Configuration, groups: &BTreeSet<Stri
         if let Some(name) = changed.iter().find(|name| files.has(name)) {
             return Some(format!("the file {name}, which [{}] can use", section.path()));
         }
-        // There is no machine for which `of_others` could have rendered its templates.
+        // If a group has no machine outside of `groups`, then `of_others` has not rendered that group's templates.
         let is_outside = |name: &&str| old.groups_of(Some(name)).iter().all(|own| !groups.contains(own));
         let is_untried = |group| section.kind == "group" && !old.members(group).iter().any(is_outside);
         if files.reach.reads_other_machines

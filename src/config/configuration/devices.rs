@@ -1,6 +1,6 @@
 //! The hosts of a boot network that are not machines: switches, PDUs, and the BMCs of machines.
 //!
-//! Each gets a fixed address by DHCP, and a name in `/etc/hosts`. Nothing else knows of them.
+//! Each such *device* gets a fixed address by DHCP, and a name in `/etc/hosts`. The fabric does nothing else with devices.
 
 use std::collections::{BTreeMap, HashMap, HashSet};
 use std::net::Ipv4Addr;
@@ -28,7 +28,7 @@ pub(super) struct WrittenDevice {
     options: Options,
 }
 
-/// A checked value, and the field that has it.
+/// A checked value, with the path and the position of its field for later error messages.
 #[derive(Debug, Clone)]
 pub(super) struct WithField<T> {
     pub(super) value: T,
@@ -87,7 +87,8 @@ fn read_one(checker: &mut Checker<'_>, name: Spanned<String>, written: WrittenDe
     Some(Device { name, client: by_mac.or(by_id)?, address: address?, dhcp })
 }
 
-/// Adds the `devices` to a configuration that has its machines. Refuses what another host has.
+/// Adds the `devices` to `base`, which must have its machines already.
+/// Reports a name, an identifier or an address that another host uses.
 pub(super) fn add(checker: &mut Checker<'_>, devices: Vec<Device>, base: &mut Configuration) {
     if devices.is_empty() {
         return;
@@ -156,7 +157,7 @@ impl Configuration {
         self.list.devices.iter().find(|(_, own)| **own == address).map(|(name, _)| (name.as_str(), address))
     }
 
-    /// Returns why no host can have `address` as its fixed one, as the end of a sentence about it.
+    /// Returns why `address` cannot be a fixed address, as words that follow the address in a message. `None` if it can be one.
     pub(super) fn why_not_reservable(&self, address: Ipv4Addr) -> Option<&'static str> {
         match self.subnet_of(address) {
             None => Some("is not in any subnet: change it, or add a [subnet.\"A.B.C.D/N\"] for it"),

@@ -1,6 +1,6 @@
 //! Resolves the name or address that an operator has typed to a machine. All commands use this lookup.
 //!
-//! A machine matches by its name in any letter case, with or without its domain, and by its hardware and IP addresses.
+//! A machine matches by its name in any letter case, with or without its domain, and by its MAC and IP addresses.
 
 use std::collections::{BTreeSet, HashMap};
 use std::net::{Ipv4Addr, Ipv6Addr};
@@ -12,16 +12,16 @@ use pxe::dhcp::Network;
 
 use super::{Configuration, names};
 
-/// Most letters by which a name differs from one that is suggested for it.
+/// The largest edit distance between a typed name and a name that is suggested for it.
 const MAX_TYPOS: usize = 2;
 
-/// The words by which machines go.
+/// Maps the names and addresses of machines to their canonical names.
 #[derive(Debug, Default)]
 pub struct Directory {
     names: BTreeSet<String>,
-    /// Machines by other words, in lower case. `None` if the word means several.
+    /// The machine's name for each lowercase name, MAC address and IPv4 address. `None` if the key is ambiguous.
     aliases: HashMap<String, Option<String>>,
-    /// In lower case, each behind a dot.
+    /// The DNS domains of the subnets, in lower case and with a leading dot.
     domains: Vec<String>,
     /// The subnets that have IPv6.
     prefixes: Vec<(Network, Prefix)>,
@@ -49,7 +49,7 @@ impl Directory {
             .extend(configuration.subnets().filter_map(|subnet| Some((subnet.network, subnet.ipv6?))));
     }
 
-    /// Adds a machine that a node has seen. Addresses that an earlier entry has stay with that one.
+    /// Adds a machine that a node has seen. An address that already belongs to another machine stays with that machine.
     pub fn add_seen(&mut self, name: &str, mac: &str, address: Option<Ipv4Addr>) {
         let label = if name.is_empty() { mac } else { name };
         self.add_name(label);

@@ -28,7 +28,7 @@ impl Configuration {
         self.layers().flat_map(|layer| names(&layer.files)).collect()
     }
 
-    /// Returns the secret and the encrypted files that a machine gets: their names by their paths on the machine.
+    /// Returns a machine's `secret` and `encrypted` files, as a map from the path on the machine to the file's name.
     pub fn secrets_of(&self, machine: Option<&str>) -> BTreeMap<FilePath, String> {
         let mut files = Entries::new();
         self.layers_of(machine).for_each(|layer| files.override_with(&layer.files));
@@ -58,7 +58,8 @@ impl Configuration {
 }
 
 impl System {
-    /// Decrypts its files with the machine's key. Returns a problem for each other one, which stays as it is.
+    /// Decrypts the system's encrypted files with the machine's key.
+    /// Returns a problem for each file that the key cannot open. The machine leaves such a file as it is.
     pub fn decrypt(&mut self, key: &NodeKey) -> Vec<String> {
         let mut problems = Vec::new();
         for (path, file) in &mut self.files {

@@ -1,7 +1,7 @@
 //! Extracts the relevant statements from a TOML text, so that only those need parsing.
 //!
 //! Splitting a text takes a small part of the time that parsing it takes. So a comparison of two large configurations
-//! parses only what differs, and a search for a field only the lines that have its name.
+//! parses only what differs, and a search for a field parses only the statements that contain its name.
 //!
 //! Each field of an excerpt has the same path and value as in the whole text. Lines and comments are lost.
 
@@ -17,9 +17,9 @@ use crate::configuration::text::is_text;
 /// A key with its value, or a header without any.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
 struct Statement<'a> {
-    /// The line `[…]` above it; empty if there is none.
+    /// The header `[…]` of the statement's table; empty at the top level.
     header: &'a str,
-    /// Empty if the header has no keys.
+    /// The text `KEY = VALUE`; empty if the table has no keys.
     text: &'a str,
 }
 
@@ -98,7 +98,7 @@ fn split(text: &str) -> Vec<Statement<'_>> {
         let rest = text.get(span.start..).unwrap_or_default();
         let own = text.get(span).unwrap_or_default();
         if own.starts_with("[[") {
-            // From an array of tables on, the meaning of a header depends on those before it.
+            // After an array of tables, the meaning of a header depends on earlier headers. So the rest is one statement.
             statements.push(Statement { header: "", text: rest });
             break;
         }

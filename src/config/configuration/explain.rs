@@ -1,4 +1,6 @@
-//! The values of one machine as they are written, and where each is defined: `config show NODE --why`.
+//! Finds the values that apply to one machine, and where each is defined, for `config show NODE --why`.
+//!
+//! This module repeats the merging of layers (`[all]`, `[os]`, groups, `[node]`) on the raw TOML, which has the positions.
 
 use std::collections::BTreeMap;
 use std::fmt;
@@ -67,7 +69,7 @@ pub fn explain(
     let (built_in, _) = DeTable::parse_recoverable(DISTRIBUTIONS);
     let nodes = whole.get("node").and_then(|nodes| nodes.get_ref().as_table());
     let patterns = nodes.into_iter().flat_map(|nodes| nodes.keys()).map(|name| name.get_ref().as_ref());
-    // The machine's index in its range.
+    // The sections like `n[01-32]` that include the machine: the pattern, the machine's index in it, and its number of machines.
     let ranges = patterns.filter(|pattern| !is_host_name(pattern)).filter_map(|pattern| {
         let names = names::expand(pattern).ok()?;
         Some((pattern, names.iter().position(|name| name == machine)?, names.len()))
@@ -195,6 +197,7 @@ impl Values {
         place: impl Fn(usize) -> (String, usize) + Copy,
     ) {
         if let Some(layer) = layer {
+            // As in `Configuration::rules`: an inherited `resume` belongs to the `drain` that this layer replaces.
             if layer.contains_key("drain") {
                 self.remove("resume");
             }

@@ -14,7 +14,7 @@ use super::check::Checker;
 use super::file::YesNo;
 use super::options;
 
-/// Checks the prefix of a new subnet beside those of the `earlier` ones.
+/// Parses the IPv6 prefix of a subnet. Fails if one of the `earlier` subnets has the same prefix.
 pub(super) fn prefix<'a>(
     text: &str,
     mut earlier: impl Iterator<Item = &'a Subnet>,
@@ -86,7 +86,7 @@ impl Configuration {
         self.subnets().any(|subnet| subnet.ipv6.is_some())
     }
 
-    /// Returns the kinds of addresses of the host with this `number`. Outside of all subnets that is IPv4.
+    /// Returns the address families of the host with this `number`. A host outside of all subnets has only IPv4.
     pub fn families_at(&self, number: Ipv4Addr) -> Families {
         Families::new(self.subnet_of(number).and_then(|subnet| subnet.ipv6), self.has_ipv4)
     }

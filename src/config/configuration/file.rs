@@ -1,7 +1,6 @@
 //! The configuration as it is written: its sections, their fields, and their locations.
 //!
-//! `Written::read` finds every malformed or unknown field in one go; `check` decides what the others
-//! mean.
+//! `Written::read` finds every malformed or unknown field in one go. The module `check` interprets the well-formed fields.
 
 use std::collections::BTreeMap;
 use std::fmt;
@@ -51,7 +50,7 @@ pub(crate) struct Written {
 impl Written {
     /// Reads all texts. Fields with a mistake are left out of the result.
     pub(crate) fn read(texts: &Texts<'_>) -> (Self, Vec<Mistake>) {
-        // Finding all mistakes copies each section, so only a configuration that has one is read that way.
+        // Finding all mistakes copies each section. So read without copies first, and read again only after a mistake.
         let hasty = Self::read_by(texts, false);
         if hasty.1.is_empty() { hasty } else { Self::read_by(texts, true) }
     }
@@ -164,7 +163,7 @@ struct Reader {
 }
 
 impl Reader {
-    /// Takes all sections of a kind.
+    /// Removes all sections `[KIND.NAME]` from `top`, and reads each with `read`.
     fn named<'a, T: Default>(
         &mut self,
         top: &mut Section<'a>,
@@ -289,6 +288,7 @@ fn remove(table: &mut DeTable<'_>, at: &Range<usize>, path: &str) -> Option<Stri
 
 /// Returns the names of the fields of the struct `T`, as they are written.
 pub(super) fn fields_of<'de, T: Deserialize<'de>>() -> &'static [&'static str] {
+    /// A deserializer that only records the field names that serde's derived code passes to `deserialize_struct`.
     struct FieldProbe<'a>(&'a mut &'static [&'static str]);
     impl<'de> Deserializer<'de> for FieldProbe<'_> {
         type Error = serde::de::value::Error;

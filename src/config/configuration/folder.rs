@@ -1,7 +1,9 @@
 //! The files of a configuration on an operator's disk: one TOML file, or a folder with everything.
 //!
 //! Reading turns what people save into what is signed: clean text, the usual spelling of MAC addresses, and plain
-//! file names. Lines keep their numbers. Nodes therefore need to know none of this, whatever their version.
+//! file names. Lines keep their numbers. So nodes of any version get only the clean form.
+//!
+//! A *text* is a TOML file of the configuration. A file's *given* name is its name on the disk, and the *top* is the folder.
 
 mod fields;
 mod used;
@@ -32,7 +34,7 @@ const MAX_ENTRIES: usize = 16 * MAX_FILES;
 pub struct Folder {
     /// The files as they are signed.
     pub files: ConfigurationFiles,
-    /// The name on the disk for each of them.
+    /// Maps the signed name of each file to its name on the disk.
     given: BTreeMap<String, String>,
     /// The files on the disk that are named almost like TOML files, and that no field names.
     misnamed: Vec<String>,
@@ -48,6 +50,7 @@ enum Secrets<'a> {
     From(SecretSource<'a>),
     /// From the disk, and from this source if they are not there.
     OrFrom(SecretSource<'a>),
+    /// Each secret is replaced by a placeholder text.
     StandIns,
 }
 
@@ -188,7 +191,7 @@ impl Folder {
         })
     }
 
-    /// Gives the files in `problems` the names that they have on the disk.
+    /// Replaces the signed file names in `problems` with the names on the disk.
     pub fn name_as_given(&self, problems: &mut [Problem]) {
         for problem in problems {
             if let Some(given) = self.given.get(&problem.file) {
@@ -289,7 +292,8 @@ impl Reader {
         Ok(())
     }
 
-    /// Finds the file that the file `from` calls `written`: relative to the top, or else beside `from`.
+    /// Resolves the path `written` in the file `from`: relative to the top, or else to the directory of `from`.
+    /// Loads the file that it finds, marks it as used, and returns its name.
     fn find(&mut self, from: &str, written: &str) -> anyhow::Result<Option<String>> {
         let beside = from.rsplit_once('/').map(|(directory, _)| format!("{directory}/{written}"));
         let candidates = [Some(written), beside.as_deref()].into_iter().flatten();
@@ -469,7 +473,8 @@ fn is_windows_script(content: &[u8]) -> bool {
         && (first.ends_with(b"\r") || plain.len() < content.len())
 }
 
-/// Returns for each name one that a signed configuration can have. Of these, exactly the `texts` end in `.toml`.
+/// Maps each name on the disk to a unique name that a signed configuration allows.
+/// Only the new names of the `texts` end in `.toml`, and all of those do.
 fn signed_names<'a>(
     names: impl Iterator<Item = &'a String> + Clone,
     texts: &[String],

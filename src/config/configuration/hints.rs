@@ -90,9 +90,9 @@ pub(super) fn explain(texts: &Texts<'_>, mistake: &Mistake) -> String {
     }
 }
 
-/// Returns the table that lacks the field of a `mistake`; `None` for other mistakes.
+/// Returns the kind of table in which a `mistake` has found an unknown field; `None` for other mistakes.
 fn table_of_unknown(Mistake { field, why, .. }: &Mistake) -> Option<Table> {
-    // serde reports the fields of entries, and `file` those of sections.
+    // serde reports unknown fields of entries, with a backtick. The module `file` reports unknown fields of sections.
     if why.starts_with("unknown field `") {
         let kind =
             WITH_ENTRIES.into_iter().filter_map(|kind| Some((field.find(&format!(".{kind}."))?, kind)));

@@ -52,7 +52,7 @@ pub(super) fn check(
         let at = names.span();
         let Some(address) = checker.take(text.span(), &place, address(text.get_ref())) else { continue };
         let addresses = listed_addresses(address, configuration, &known);
-        // Several names in one string are what /etc/hosts itself has.
+        // One string may hold several names, like a line of /etc/hosts.
         let names: Vec<&str> = names.get_ref().0.iter().flat_map(|names| names.split_whitespace()).collect();
         if names.is_empty() {
             checker.problem(at.clone(), place.clone(), "it has no name: add one, or remove the line".into());
@@ -92,8 +92,8 @@ pub(super) fn check(
     hosts
 }
 
-/// Returns the addresses that get the names of a `written` one. A machine among the `known` hosts has those of all its
-/// families, and any other host only its main address.
+/// Returns the addresses that get the names of the `[hosts]` entry for the address `written`.
+/// A machine among the `known` hosts gets them for all its address families, and any other host only for its main address.
 fn listed_addresses(written: IpAddr, configuration: &Configuration, known: &Hosts) -> Vec<IpAddr> {
     let IpAddr::V4(number) = written else { return vec![written] };
     let mut addresses = configuration.addresses_at(number);
@@ -112,7 +112,7 @@ fn address(text: &str) -> Result<IpAddr, String> {
 }
 
 impl Configuration {
-    /// Returns the hosts of the machine with this name and address.
+    /// Returns the lines of `/etc/hosts` for the machine with this name and address.
     pub(super) fn hosts(&self, own_name: &str, own_address: Option<Ipv4Addr>) -> Arc<Hosts> {
         if own_address.is_some_and(|address| self.addresses_of(own_name).first() != Some(&address)) {
             return Arc::new(self.make_hosts(own_name, own_address));
@@ -126,7 +126,7 @@ impl Configuration {
     }
 
     fn make_hosts(&self, own_name: &str, own_address: Option<Ipv4Addr>) -> Hosts {
-        // A machine that runs on none of its fixed addresses takes its names along.
+        // If the machine runs on none of its fixed addresses, its names move from the first fixed address to the current one.
         let moved = own_address.filter(|address| !self.addresses_of(own_name).contains(address));
         let moved = self.addresses_of(own_name).first().copied().zip(moved);
         let known = self.list.machines.iter().filter(|(name, _)| moved.is_none() || *name != own_name);

@@ -23,8 +23,10 @@ pub(crate) fn is_network(address: IpNet) -> bool {
     address.addr() == address.network() && address.prefix_len() + 1 < address.max_prefix_len()
 }
 
-/// Returns the machine's address in a network. A network address is combined with the host part of `fabric`; any other
-/// `address` is returned unchanged.
+/// Returns a machine's address on an interface that is configured with `address`.
+///
+/// `fabric` is the machine's address on the boot network. A network address is combined with the host part of `fabric`:
+/// 10.80.0.0/22 and 10.77.1.5/22 give 10.80.1.5/22. Any other `address` is returned unchanged.
 pub(crate) fn own(address: IpNet, fabric: Ipv4Net) -> Result<IpNet, String> {
     if !is_network(address) {
         return Ok(address);

@@ -1,5 +1,7 @@
 //! The system settings in one configuration layer, and how layers are merged.
 //!
+//! A *layer* is the settings of one section. From lowest to highest: `[all]`, `[os.NAME]`, the groups, `[node.NAME]`.
+//!
 //! Two rules: tables are merged by key, and any other value is replaced as a whole. `false` removes an entry that a
 //! lower layer made.
 
@@ -178,9 +180,9 @@ pub struct SystemLayer {
     pub(crate) timezone: Option<TimeZone>,
     /// The locale of logins and services, such as `en_US.UTF-8`.
     pub(crate) locale: Option<Locale>,
-    /// The entries that another program may change.
+    /// The paths, units and other entries that another program may change without causing drift.
     pub(crate) may_differ: BTreeMap<Watched, bool>,
-    /// Time servers, and a group that keeps the time.
+    /// Time servers, and a `@GROUP` of machines that act as time servers.
     pub(crate) ntp: Option<OneOrMany<TimeSource>>,
     /// Users of the system.
     pub users: Entries<UserName, User>,
@@ -216,13 +218,13 @@ pub struct SystemLayer {
     pub(crate) restart: Option<Restart>,
     /// The command that takes the machine out of service.
     pub(crate) drain: Option<Spanned<Entry<Command>>>,
-    /// How long its drain may take.
+    /// How long the machine's drain may take.
     pub(crate) drain_timeout: Option<Seconds>,
-    /// The command that returns it to service.
+    /// The command that returns the machine to service.
     pub(crate) resume: Option<Entry<Command>>,
-    /// The command that checks its health in a rollout.
+    /// The command that checks the machine's health in a rollout.
     pub(crate) health: Option<Entry<Command>>,
-    /// How long it must stay healthy before the next wave.
+    /// How long the machine must stay healthy before the next wave.
     pub(crate) soak: Option<Seconds>,
     /// How many machines of this section may be down at once.
     pub(crate) max_down: Option<MaxDown>,
@@ -238,7 +240,7 @@ pub struct SystemLayer {
     pub(crate) time_sources: Option<FilePath>,
 }
 
-/// Implements what needs each field of [`SystemLayer`].
+/// Implements the methods that must visit every field of [`SystemLayer`].
 macro_rules! system_layer {
     ($($field:ident)*) => {
         layered!(SystemLayer: $($field)*);
@@ -266,7 +268,7 @@ impl SystemLayer {
         self.has_more_than(&["vars", "network"])
     }
 
-    /// Returns the files of the configuration that it names as templates.
+    /// Returns the names of the files that this layer uses as templates.
     pub(super) fn templates(&self) -> impl Iterator<Item = &String> {
         self.files.values().filter_map(|entry| match entry {
             Entry::Is(file) => Some(file.template.as_ref()?.get_ref()),
@@ -274,7 +276,7 @@ impl SystemLayer {
         })
     }
 
-    /// Returns the other files of the configuration that it names. Machines get those as they are.
+    /// Returns the names of the files that this layer uses other than as templates. Machines get those files unchanged.
     pub(super) fn copied_files(&self) -> impl Iterator<Item = &String> {
         let files = self.files.values().filter_map(|entry| match entry {
             Entry::Is(file) => Some([&file.source, &file.secret, &file.encrypted]),

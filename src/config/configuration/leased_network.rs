@@ -1,7 +1,7 @@
 //! The netmask and the routes that nodes lease to a machine.
 //!
-//! A running machine keeps those of its first lease, so that a mistake cannot cut it off from the correction.
-//! A change of them therefore needs a reboot.
+//! A running machine keeps the netmask and the routes of its first lease, so that a mistake cannot cut it off from the
+//! correction. Changing them therefore needs a reboot. The *site* is a DHCP server outside of the fabric.
 
 use std::net::Ipv4Addr;
 
@@ -26,7 +26,7 @@ impl Configuration {
     pub fn changes_leased_network(&self, next: &Self, name: Option<&str>) -> bool {
         let fixed = name.and_then(|name| self.addresses_of(name).first());
         let Some(&address) = fixed.or(self.link.ranges.first().map(|(first, _)| first)) else { return false };
-        // A machine follows a site's lease while it runs, and also its first lease from a node.
+        // No reboot is needed: a running machine applies changes of a site's lease, and also its first lease from a node.
         if [self, next]
             .iter()
             .any(|configuration| configuration.authority_at(address) == Some(super::Authority::Site))

@@ -1,8 +1,8 @@
 //! The machines and devices of a configuration, as a value of its own.
 //!
-//! The list takes nearly all the time of reading a large configuration, and most changes leave it alone. So it knows its
-//! [`Source`], and later configurations with the same source share it. Positions in its layers may then be those of another
-//! text, which is why `review` reads everything.
+//! Building the list takes nearly all the time of reading a large configuration, and most changes do not affect the list.
+//! So the list records hashes of its inputs, its [`Source`], and later configurations with the same source reuse the list.
+//! The byte positions in a reused list may refer to another TOML text, which is why the module `review` reads everything.
 
 mod by_name;
 mod encoding;
@@ -45,6 +45,7 @@ pub struct MachineList {
     /// The addresses that DHCP must not give.
     #[serde(skip)]
     pub(super) taken: OnceLock<BTreeSet<Ipv4Addr>>,
+    /// Caches the output of templates that read other machines.
     #[serde(skip)]
     pub(super) rendered: super::template::Rendered,
 }
@@ -64,12 +65,13 @@ impl Configuration {
         &self.list
     }
 
-    /// Whether `other` has the same machines, devices, subnets, addresses and boot settings. False proves no difference.
+    /// Whether `other` has the same machines, devices, subnets, addresses and boot settings.
+    /// This compares only hashes of the inputs, so `false` does not prove that they differ.
     pub fn has_same_list(&self, other: &Self) -> bool {
         self.list.source == other.list.source && self.list.source != Source::default()
     }
 
-    /// Returns the names of all machines, each with a small number. Machines with the same one have the same image and groups.
+    /// Returns the name and the class of each machine. A class is a small integer for one combination of image and groups.
     pub fn names_with_class(&self) -> impl Iterator<Item = (&str, usize)> {
         self.list.machines.iter().map(|(name, machine)| (name.as_str(), machine.class))
     }

@@ -1,6 +1,7 @@
 //! The field `nodes`, with which a group lists its machines.
 //!
 //! Groups that list a machine have no order among themselves, so they must not give one field two values.
+//! Here, *members* are the machines of a group, not the members of the fabric.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
@@ -70,7 +71,8 @@ impl Members {
         Self { listings, groups, compared: BTreeSet::new() }
     }
 
-    /// Returns the groups of a machine, lowest precedence first: those that list it, and then its `own`.
+    /// Returns the groups of a machine, lowest precedence first.
+    /// The groups that list the machine come first, and then `own`, the groups in its field `group`.
     pub(super) fn groups_of(
         &mut self,
         checker: &mut Checker<'_>,

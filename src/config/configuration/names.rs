@@ -119,12 +119,12 @@ pub(crate) fn count(list: &str) -> Result<usize, String> {
     Ok(patterns(list)?.1)
 }
 
-/// Returns what sorts names by their letters and by the values of their numbers: `n2` comes before `n10`.
+/// Returns a sort key for natural order, which compares numbers by value: `n2` comes before `n10`.
 pub(crate) fn natural(name: &str) -> (Vec<u8>, &str) {
     let mut key = Vec::with_capacity(2 * name.len() + 4);
     for run in name.as_bytes().chunk_by(|a, b| a.is_ascii_digit() == b.is_ascii_digit()) {
         if run.first().is_some_and(u8::is_ascii_digit) {
-            // A longer number is a larger one.
+            // Without leading zeros, a longer number is larger. So the key has the length before the digits.
             let (_, digits) = run.split_at(run.iter().take_while(|digit| **digit == b'0').count());
             key.extend_from_slice(&[0, u8::try_from(digits.len()).unwrap_or(u8::MAX)]);
             key.extend_from_slice(digits);
@@ -186,7 +186,7 @@ pub fn fold_within(names: &[&str], others: &[&str], length: usize) -> String {
     shown.join(", ") + &more
 }
 
-/// Is not generic, so that the program has it only once.
+/// Implements `fold`. This function is not generic, so that the binary contains only one copy of it.
 fn fold_any(names: &mut dyn Iterator<Item = &str>) -> String {
     // The last number of each name, by the texts around it. Shorter numbers come first.
     let mut families = BTreeMap::<_, BTreeSet<(usize, &str)>>::new();
@@ -221,7 +221,8 @@ fn fold_any(names: &mut dyn Iterator<Item = &str>) -> String {
     entries.into_iter().map(|(_, entry)| entry).collect::<Vec<_>>().join(",")
 }
 
-/// Splits a name around its last number, of which it takes no more digits than fit into 32 bits.
+/// Splits a name into the text before its last number, that number, and the text after it.
+/// The number has at most nine digits, so that it fits into 32 bits.
 pub(super) fn around_number(name: &str) -> Option<(&str, &str, &str)> {
     let (start, after) = name.split_at(name.rfind(|c: char| c.is_ascii_digit())? + 1);
     let digits = start.bytes().rev().take_while(u8::is_ascii_digit).take(9).count();

@@ -1,4 +1,7 @@
-//! Validates the nodes of a configuration: their identifiers, addresses and merged layers.
+//! Validates the `[node]` sections of a configuration: their identifiers, addresses and merged layers.
+//!
+//! Here, a *node* is a machine of such a section. A *range* is a section for several machines: `[node."n[01-32]"]`.
+//! A machine's identifiers, or *clients*, are the MAC addresses, client identifiers and UUIDs by which DHCP recognizes it.
 
 use std::collections::{BTreeMap, BTreeSet, HashMap, HashSet};
 use std::net::Ipv4Addr;
@@ -27,7 +30,7 @@ pub(super) struct Nodes<'a, 'b> {
     addresses: BTreeSet<Ipv4Addr>,
     bmcs: Bmcs,
     members: Members,
-    /// The number of each combination of an image and groups.
+    /// The class of each combination of an image and groups: an index that all machines with that combination share.
     classes: HashMap<(Option<String>, Vec<String>), usize>,
 }
 
@@ -230,7 +233,8 @@ impl<'a, 'b> Nodes<'a, 'b> {
         list.machines.push(name.to_owned(), machine);
     }
 
-    /// Returns the identifiers of a node. A node in a range, or with a BMC, may get them later.
+    /// Returns the identifiers of a node, and reports a node without any unless `may_lack` is set.
+    /// A node in a range, or with a BMC, may get its identifiers later.
     fn clients(&mut self, section: &Section, may_lack: bool, identity: &mut Identity) -> Vec<ClientMatch> {
         let mut all = Vec::new();
         let written = [
@@ -258,7 +262,7 @@ impl<'a, 'b> Nodes<'a, 'b> {
         all
     }
 
-    /// Returns the addresses of a single node, in the order of its `clients`. Several of them may have the same.
+    /// Returns the addresses of a single node, in the order of its `clients`. Several clients may share one address.
     fn addresses(
         &mut self,
         section: &Section,

@@ -75,7 +75,7 @@ impl fmt::Display for Problem {
 pub struct Problems(pub Vec<Problem>);
 
 impl Problems {
-    /// Returns a line for each error. Of many alike, the first few stand for all.
+    /// Returns a line for each error. Of many similar errors, only the first few get a line, and one more line counts the rest.
     pub fn lines(&self) -> Vec<String> {
         let mut kinds: BTreeMap<_, Vec<(usize, &Problem)>> = BTreeMap::new();
         for (index, problem) in self.0.iter().enumerate() {

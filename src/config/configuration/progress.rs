@@ -1,6 +1,7 @@
 //! Marks a machine's problem reports: it is retrying a step of the configuration, or has undone a change.
 //!
-//! The parts that apply a configuration report problems as text, so the mark is a word. Only their own node reads it.
+//! The code that applies a configuration reports problems as strings, so the mark is a word in the string:
+//! `STEP: retrying: REASON`. Only the machine's own node parses the mark.
 
 /// Stands between a step and the reason of its failure.
 const MARK: &str = "retrying: ";
@@ -20,7 +21,8 @@ pub fn is_retrying(problem: &str) -> bool {
     retried_step(problem).is_some()
 }
 
-/// Returns the problem of a machine that has undone the `entries` of a configuration. Its end may be cut off on the way.
+/// Returns the problem text of a machine that has undone the `entries` of a configuration.
+/// The text may be truncated before an operator sees it.
 pub fn undone_entries(generation: u64, entries: &[String]) -> String {
     let named = match entries {
         [first, second] => format!("{first} and {second}"),

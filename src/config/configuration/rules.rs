@@ -59,7 +59,7 @@ impl TryFrom<toml::Value> for MaxDown {
     }
 }
 
-/// Returns a number or a string as the text of an option.
+/// Converts a TOML integer or string to text, as on a command line. Any other value gives an empty string.
 fn text_of(value: toml::Value) -> String {
     match value {
         toml::Value::String(text) => text.trim().to_owned(),
@@ -114,7 +114,7 @@ pub fn check_drain(drain: &str) -> Result<(), String> {
 }
 
 impl SystemLayer {
-    /// Returns the names of the fields that it sets for rollouts.
+    /// Returns the names of the rollout fields that this layer sets.
     pub(super) fn rollout_fields(&self) -> impl Iterator<Item = &'static str> {
         let fields = [
             ("restart", self.restart.is_some()),
@@ -137,7 +137,8 @@ impl SystemLayer {
 }
 
 impl Configuration {
-    /// Returns the rules of a machine. A layer that sets `drain` drops the `resume` of lower ones, which undoes another drain.
+    /// Returns the rollout rules of a machine.
+    /// A layer that sets `drain` drops the `resume` of lower layers, because that command undoes a different drain.
     pub fn rules(&self, machine: Option<&str>) -> MachineRules<'_> {
         let mut rules = MachineRules::default();
         for layer in self.layers_of(machine) {
@@ -230,7 +231,8 @@ impl Configuration {
 }
 
 impl SystemLayer {
-    /// Whether `next` keeps all that a running machine cannot give up. It may add to that, except for `scratch`.
+    /// Whether `next` keeps all settings that a running machine cannot give up.
+    /// `next` may add mounts, swap and packages. Modules, scratch entries and user data must be equal.
     fn stays_in(&self, next: &Self) -> bool {
         fn keeps<K: Ord, V: PartialEq>(old: &Entries<K, V>, new: &Entries<K, V>) -> bool {
             old.iter().all(|(key, entry)| *entry == Entry::Removed || new.get(key) == Some(entry))

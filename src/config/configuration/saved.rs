@@ -41,7 +41,8 @@ pub fn decode(name: &str, bytes: &[u8]) -> Result<String, Problem> {
     Ok(text)
 }
 
-/// Returns the message of a TOML error in `text`. Names a character in its line that only looks right.
+/// Returns the message of a TOML error in `text`.
+/// Adds a hint if the error's line has a typographic quote, an invisible character or a backtick.
 pub fn toml_error(text: &str, error: &toml::de::Error) -> String {
     /// How far the search goes in each direction. A file may be one long line with many errors.
     const NEAR: usize = 200;

@@ -62,7 +62,7 @@ impl Configuration {
         self.list.reservations.machines().map(|(_, name)| name).collect()
     }
 
-    /// Returns the name that `other` has for each machine with a client identifier or a UUID.
+    /// Maps the names of machines to their names in `other`, matching them by client identifier or UUID.
     pub fn names_in<'a>(&self, other: &'a Self) -> BTreeMap<&str, &'a str> {
         let identified = self
             .list

@@ -1,7 +1,7 @@
 //! Reads the operator's files from a signed configuration.
 //!
-//! This program signs the files as they are written. The log and backups also have configurations with copies of the
-//! texts for older programs, which releases up to 0.6.0 signed:
+//! This program signs the files as they are written. Releases up to 0.6.0 also signed copies of the *texts*, the TOML files,
+//! for older programs. The log and backups still contain such configurations, with these files:
 //!
 //! | file | content |
 //! |---|---|
@@ -29,7 +29,7 @@ const GENERATED: &str = "cluster.toml";
 /// Name of the file with the texts of an edition, without the number.
 const LATER: &str = "bootfabric.edition-";
 
-/// Whether only signing makes a file of this name.
+/// Whether `name` is reserved for a file that signing generates.
 pub(super) fn is_generated(name: &str) -> bool {
     name.starts_with(LATER)
 }

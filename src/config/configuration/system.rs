@@ -1,4 +1,6 @@
-//! The resolved system of one machine: all layers merged and all templates rendered.
+//! Resolves the *system* of one machine: its operating system settings, with all layers merged and all templates rendered.
+//!
+//! A *layer* is the settings of one section, such as `[all]`. A `machine` argument of `None` means an unlisted machine.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::{IpAddr, Ipv4Addr};
@@ -44,7 +46,7 @@ pub struct System {
     pub search: Vec<String>,
     /// Time servers other than the machines of `time_group`.
     pub ntp: Vec<String>,
-    /// The time servers of a site's DHCP lease. They count if the configuration names none.
+    /// The time servers in a lease from the site's own DHCP server. They are used if the configuration names none.
     pub leased_ntp: Vec<String>,
     /// The group of machines that `ntp = "@GROUP"` makes time servers.
     pub time_group: Option<TimeGroup>,
@@ -385,7 +387,7 @@ impl Configuration {
                 .any(|(name, unit)| is_exporter(&name) && !unit.is_off())
     }
 
-    /// Whether a machine has entries that could cut it off at a boot, and that it would then undo.
+    /// Whether a machine has entries that could cut it off from the network at boot. The machine would then undo those entries.
     pub fn has_risky_entries(&self, machine: Option<&str>) -> bool {
         self.own_layers(machine).chain(self.systems.values()).any(|layer| {
             !layer.network.is_empty()

@@ -9,7 +9,7 @@ use super::words::InterfaceAddress;
 use super::{Configuration, options};
 
 impl Configuration {
-    /// Returns a test whether a machine without a fixed address can have an address from DHCP.
+    /// Returns a predicate: whether DHCP could lease an address to a machine that has no fixed address.
     pub fn may_be_leased(&self) -> impl Fn(Ipv4Addr) -> bool {
         let taken = self.taken_addresses();
         move |address| {
@@ -24,7 +24,7 @@ impl Configuration {
         pools.any(|(first, last)| (first..=last).contains(&&address))
     }
 
-    /// Returns the numbers of the hosts that it names, as far as they lie in its subnets.
+    /// Returns the numbers (IPv4 addresses) of all hosts that the configuration names within its subnets.
     pub(super) fn taken_addresses(&self) -> &BTreeSet<Ipv4Addr> {
         self.list.taken.get_or_init(|| self.find_taken_addresses())
     }
@@ -53,7 +53,7 @@ impl Configuration {
 }
 
 impl SystemLayer {
-    /// Returns the servers that it names by their addresses, each with its field.
+    /// Returns the server addresses in this layer's `ntp`, `syslog` and `mounts`, each with the path of its field.
     pub(crate) fn server_addresses(&self) -> Vec<(String, IpAddr)> {
         let mut servers = Vec::new();
         let mut add = |path: &str, text: &str| {

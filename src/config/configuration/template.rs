@@ -13,6 +13,7 @@
 //! | [`filters`], [`collections`], [`patterns`], [`formats`] | Ansible's filters and tests |
 //! | [`methods`] | Python's methods |
 //!
+//! The *engine* is minijinja, and a *step* is one unit of its fuel. A *subject* is the machine that a template is rendered for.
 //! `docs/03-configuration/07-templates.md` describes the language.
 
 mod cluster;
@@ -45,7 +46,8 @@ pub(super) use reach::{Reach, includes};
 pub(super) use test_render::TestRendering;
 use worker::{Request, Worker};
 
-/// The limits of one rendering that depend on who renders. A node accepts all that an earlier version did.
+/// The limits of one rendering, which differ between nodes and an operator's checks.
+/// A node accepts every template that an earlier version accepted.
 #[derive(Debug, Clone, Copy, Serialize, Deserialize)]
 struct Limits {
     steps: u64,
@@ -113,7 +115,8 @@ impl<'a> Renderer<'a> {
         self.ask(name, &Request::Try { name: name.to_owned(), subjects, os: os.into(), is_thorough })
     }
 
-    /// Hashes the output of the template `name` for each of the `subjects`. Beyond a `budget` of steps it leaves gaps.
+    /// Hashes the output of the template `name` for each of the `subjects`.
+    /// Once the `budget` of steps is spent, a subject that needs its own rendering gets `None`.
     ///
     /// # Errors
     /// If the template exceeds a limit.
@@ -139,7 +142,7 @@ impl<'a> Renderer<'a> {
     }
 }
 
-/// The last output of each template that has read other machines, with the hash of its other inputs.
+/// Caches the last output of each template that reads other machines, with the hash of its inputs besides the machine list.
 pub(super) type Rendered = Arc<parking_lot::Mutex<HashMap<String, (Hash, Vec<u8>)>>>;
 
 /// Renders templates for one machine. Its worker gets the other machines only when a template reads them.
@@ -200,7 +203,7 @@ impl Templates {
         Hash::of(inputs.as_bytes())
     }
 
-    /// Does the same without the other machines; `None` if the template reads them.
+    /// Renders the template `name` in a worker that lacks the other machines. Returns `None` if the template reads them.
     fn render_alone(&self, name: &str) -> Result<Option<Vec<u8>>, Problem> {
         if self.worker.borrow().is_none() {
             let own = self.subject.machine.as_deref().filter(|machine| self.configuration.lists(machine));

@@ -1,6 +1,7 @@
 //! The TOML files of a configuration as one table with the file and line of each value.
 //!
-//! Positions are byte offsets into the concatenation of all files. The longest comes first, so that its positions need not move.
+//! A *text* is one such file. Positions are byte offsets into the concatenation of all texts. The longest text comes first,
+//! so that the positions from its parser need no adjustment.
 
 use std::cell::OnceCell;
 use std::ops::Range;
@@ -75,7 +76,8 @@ impl<'a> Texts<'a> {
         Ok(Self(texts))
     }
 
-    /// Returns the texts besides those of a list of machines; `None` unless exactly those are here.
+    /// Returns these texts without the ones whose hashes `source` lists: the files with only machines and devices.
+    /// Returns `None` if one of those files is missing or has changed.
     pub(super) fn without(&self, source: &Source) -> Option<Self> {
         let mut expected = source.texts.iter().peekable();
         let mut others = self.0.clone();
@@ -132,7 +134,7 @@ impl<'a> Texts<'a> {
         }
     }
 
-    /// Splits the file that has a position there.
+    /// Returns the text before and after `position`, in the file that contains that position.
     pub(crate) fn around(&self, position: usize) -> (&'a str, &'a str) {
         self.at(position)
             .and_then(|text| text.text.split_at_checked(position - text.start))

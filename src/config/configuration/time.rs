@@ -1,4 +1,4 @@
-//! The group that `ntp` names. Its machines keep one time among themselves, and serve it to the others.
+//! The *time group* that `ntp = "@GROUP"` names. Its machines synchronize with each other, and serve NTP to all other machines.
 
 use std::net::IpAddr;
 
@@ -33,7 +33,7 @@ impl SystemLayer {
         self.ntp.iter().flat_map(|all| &all.0).filter_map(|source| source.strip_prefix('@'))
     }
 
-    /// Returns the other entries of `ntp`.
+    /// Returns the entries of `ntp` that are not groups.
     pub(super) fn time_servers(&self) -> Vec<String> {
         let sources = self.ntp.iter().flat_map(|all| &all.0);
         sources.filter(|source| !source.starts_with('@')).map(|source| source.0.clone()).collect()
@@ -45,7 +45,7 @@ impl Configuration {
         if group == "all" { self.names().collect() } else { self.members(group) }
     }
 
-    /// Returns the group in the merged `layer` of a machine.
+    /// Returns the time group that the merged `layer` of `machine` names, as that machine sees it.
     pub(super) fn time_group(&self, machine: Option<&str>, layer: &SystemLayer) -> Option<TimeGroup> {
         let members = self.time_members(layer.time_groups().next()?);
         let mut group = TimeGroup { servers: Vec::new(), clients: Vec::new() };
@@ -79,7 +79,7 @@ impl Configuration {
         groups.into_iter().flat_map(|group| self.time_members(group).into_iter().take(MAX_SERVERS)).collect()
     }
 
-    /// Describes a server in the `ntp` of one section that has the name of a group.
+    /// Returns a warning if the `ntp` of one section names a group without its `@`.
     pub(crate) fn group_as_server(&self, layer: &SystemLayer) -> Option<String> {
         let name = layer.time_servers().into_iter().find(|name| self.has_group(name))?;
         Some(format!("`{name}` is looked up as a host: write \"@{name}\" for the group"))

@@ -1,7 +1,8 @@
 //! Finds the changes that would be undone by setting an outdated copy of the configuration. Does no I/O.
 //!
-//! Files do not say which configuration they were copied from. So their *base* is taken to be the earlier configuration
-//! from which they differ least. They undo what has changed since then, unless they have that change too.
+//! The *copy* is the files that an operator wants to set. They do not say which configuration they were copied from. So their
+//! *base* is taken to be the earlier configuration from which they differ least. The copy undoes each change since the base
+//! that it does not contain.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -11,7 +12,7 @@ use fabric::trust::ConfigurationFiles;
 use super::compare::{differing_fields, printable};
 use super::text::is_text;
 
-/// A part of a configuration that changes by itself.
+/// The unit in which configurations are compared: a field, a line or a file.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Part {
     /// A field, by its full path.
@@ -44,14 +45,15 @@ type Parts = BTreeMap<Part, toml::Value>;
 
 /// Returns the changes in `history` that `copy` undoes. The active configuration is the first, and the oldest the last.
 ///
-/// `seen` is the position of a configuration that the copy is known to have been once. It may have got later changes
-/// since, for example through git.
+/// `seen` is the index in `history` of a configuration to which the copy is known to have been equal once. The copy may have
+/// received later changes since, for example through git.
 pub fn undone(history: &[ConfigurationFiles], seen: Option<usize>, copy: &ConfigurationFiles) -> Vec<Undone> {
     let history = seen.and_then(|seen| history.get(..=seen)).unwrap_or(history);
     let mut history = parts_of(&history.iter().chain([copy]).collect::<Vec<_>>());
     let copy = history.pop().unwrap_or_default();
     let distances = history.iter().enumerate().map(|(age, parts)| (age, differing(parts, &copy).count()));
-    // Two values for one field are a conflict only if the copy is known to be older than the active one.
+    // Two values for one field are a conflict only if the copy is known to be older than the active configuration.
+    // So of equally near candidates, the base is the oldest with `seen`, and the newest without.
     let base = match seen {
         Some(_) => distances.rev().min_by_key(|(_, distance)| *distance),
         None => distances.min_by_key(|(_, distance)| *distance),
@@ -77,7 +79,7 @@ pub fn undone(history: &[ConfigurationFiles], seen: Option<usize>, copy: &Config
     all
 }
 
-/// Whether `copy` has each change that leads from `base` to `changed`, and there is one. It may have other changes too.
+/// Whether `changed` differs from `base`, and `copy` contains all of those changes. `copy` may have other changes too.
 pub fn repeats(base: &ConfigurationFiles, changed: &ConfigurationFiles, copy: &ConfigurationFiles) -> bool {
     let [base, changed, copy] = &parts_of(&[base, changed, copy])[..] else { return false };
     base != changed && differing(base, changed).all(|part| copy.get(part) == changed.get(part))

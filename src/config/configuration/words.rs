@@ -251,7 +251,7 @@ word!(
     }
 );
 word!(
-    /// Something that a machine compares with its configuration, by the name that `status` gives it.
+    /// A key of `may-differ`: something that a machine checks for drift, by the name that `status` shows for it.
     Watched,
     |text| match text.split_once(' ') {
         _ if text.starts_with('/') && (text.contains('*') || text.ends_with('/')) => {
@@ -268,7 +268,7 @@ word!(
     /// What follows a machine's name in the name of a further interface.
     NameSuffix,
     |text| {
-        // A digit would make the name of another machine.
+        // A leading digit could produce the name of another machine: `n1` with the suffix `0` is `n10`.
         let is_valid = is_host_name(&format!("n{text}")) && text.starts_with(|c: char| !c.is_ascii_digit());
         need(is_valid, text, "the end of a host name, like \"-ib\"")
     }

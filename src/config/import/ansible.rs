@@ -1,7 +1,8 @@
 //! Reads an Ansible inventory: its hosts, its groups, and the variables that hold addresses.
 //!
-//! A variable counts if a column of a list could have its name, or if `--column` names it. The others stay Ansible's, and are reported by name.
-//! A host has the variables of its groups, in Ansible's order, and then its own.
+//! A variable is imported if its name is a known column title of a CSV list, or if `--column` names it. Other variables are
+//! left to Ansible, and a *remark* to the operator names them.
+//! A host inherits the variables of its groups, in Ansible's order. Its own variables override them.
 
 pub(super) mod ini;
 mod nested;
@@ -57,12 +58,12 @@ struct Host {
     variables: Variables,
 }
 
-/// An inventory in either notation.
+/// An inventory, read from INI or from YAML.
 #[derive(Debug, Default)]
 pub(super) struct Inventory {
     groups: BTreeMap<String, Group>,
     hosts: BTreeMap<String, Host>,
-    /// How many names the patterns have had so far.
+    /// How many names the host patterns have expanded to so far.
     names: usize,
     /// The values of `--column`.
     choices: Vec<Choice>,
@@ -71,7 +72,7 @@ pub(super) struct Inventory {
 /// A variable as it is written: its line, its name, and its values. `None` stands for a nested value.
 type Written = (usize, String, Option<Vec<String>>);
 
-/// Returns a variable if it fills a field, and else reports it.
+/// Returns a variable if it fills a field of the machine, such as its MAC address. Otherwise adds a remark about it.
 fn variable(
     (line, name, values): Written,
     choices: &[Choice],
@@ -176,7 +177,7 @@ impl Inventory {
         written: Vec<Written>,
         remarks: &mut Remarks,
     ) -> Result<(), Unreadable> {
-        // What follows may be a password.
+        // The error does not quote the pattern, because the text after the space or `=` may be a password.
         if pattern.contains(|c: char| c == '=' || c.is_whitespace()) {
             return Err((
                 line,
@@ -298,7 +299,7 @@ fn convert(
             ))
         })
         .collect();
-    // Of several addresses, that in the fabric's subnet counts. `ipmi_ip` counts before `ipmi=true`.
+    // The first variable for a field wins. So put an address in the fabric's subnet first, and `ipmi_ip` before `ipmi=true`.
     filled.sort_by_key(|(_, variable, value)| match variable.column {
         Column::Address => !is_inside(value, subnet),
         Column::Bmc => value.parse::<Ipv4Addr>().is_err(),

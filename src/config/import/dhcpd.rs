@@ -1,7 +1,7 @@
 //! Reads the dhcpd.conf of ISC DHCP: its hosts, its named groups, and the routers and name servers of the fabric's subnet.
 //! It also reads a dhcpd.leases, in which Foreman and xCAT keep their hosts.
 //!
-//! All other statements are reported by their keywords. Their values may be keys, and are never printed.
+//! Remarks to the operator name all other statements by their keywords. Their values may be secret keys, and are never printed.
 
 mod syntax;
 
@@ -96,7 +96,7 @@ fn network(statement: &Statement) -> Option<Ipv4Net> {
     Ipv4Net::with_netmask(address.text.parse().ok()?, mask.text.parse().ok()?).ok()
 }
 
-/// Moves the options of `subnet` and of the blocks around it to `fields`. Returns whether `statements` declare it.
+/// Moves the options of `subnet` and of the blocks around it to `fields`. Returns whether `statements` declare `subnet`.
 fn take_subnet_fields(
     statements: &mut Vec<Statement>,
     subnet: Ipv4Net,
@@ -117,7 +117,8 @@ fn take_subnet_fields(
     is_declared
 }
 
-/// Moves the options that no inner block has set to `fields`. One that needs DNS stays, and its field is `None`.
+/// Moves the options in `SUBNET_FIELDS` from `statements` to `fields`, unless an inner block has set them.
+/// An option that cannot be converted, such as a host name that needs DNS, stays in `statements`, and its field is `None`.
 fn take_options(statements: &mut Vec<Statement>, fields: &mut BTreeMap<&str, Option<Entry>>) {
     for (option, field) in SUBNET_FIELDS {
         let mut all = statements.iter().enumerate().rev();
@@ -142,6 +143,7 @@ struct Scope {
     /// The name of the innermost block that has one, for remarks.
     owner: String,
     groups: Vec<String>,
+    /// Whether `deny booting` or `ignore booting` applies.
     is_refused: bool,
 }
 
@@ -239,7 +241,7 @@ impl Reader<'_> {
         chosen.copied().unwrap_or_default().to_owned()
     }
 
-    /// Names a statement that is not carried over.
+    /// Adds a remark about a statement that is not imported.
     fn report(&mut self, statement: &Statement, owner: &str) {
         let word = |at: usize| {
             keyword(statement.words.get(at).filter(|word| !word.is_quoted).map_or("", |word| &word.text))

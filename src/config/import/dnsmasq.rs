@@ -73,7 +73,9 @@ fn mostly(text: &str, fits: impl Fn(&str) -> bool) -> bool {
     2 * lines(text).filter(|(_, line)| fits(line)).count() >= lines(text).count().max(1)
 }
 
-/// Whether `text` is a `dhcp-hostsfile`. If a comment could be the header of a list, it needs a field that no list has.
+/// Whether `text` is a `dhcp-hostsfile`.
+/// `has_header` means that a comment could be the header row of a CSV list. Then the first entry must have a field that
+/// only dnsmasq uses, such as `set:TAG`.
 pub(super) fn is_hostsfile(text: &str, has_header: bool) -> bool {
     let has = |line: &str, is: fn(&str) -> bool| line.split(',').map(str::trim).any(is);
     let is_own = |field: &str| {
@@ -90,7 +92,8 @@ pub(super) fn is_hostsfile(text: &str, has_header: bool) -> bool {
     is_marked && mostly(text, |line| has(line, is_own) || has(line, is_address))
 }
 
-/// Whether `text` is an ethers file. If a comment could be the header of a list, all its lines must fit.
+/// Whether `text` is an ethers file: most lines are a MAC address and a host.
+/// `has_header` means that a comment could be the header row of a CSV list. Then all lines must have that form.
 pub(super) fn is_ethers(text: &str, has_header: bool) -> bool {
     let fits = |line: &str| {
         let words: Vec<&str> = line.split_whitespace().collect();

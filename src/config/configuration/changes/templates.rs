@@ -1,4 +1,4 @@
-//! Compares the output of a template in two configurations.
+//! Finds the machines for which a template's output differs between two configurations, the old and the new *side*.
 
 use std::cell::OnceCell;
 use std::collections::BTreeSet;
@@ -44,6 +44,7 @@ impl<'a> Comparer<'a> {
         let [old, new] = self.sides;
         let reach = Reach::of(old, [template]);
         let has_other_text = self.changed_files.iter().any(|file| reach.has(file));
+        // With the same files, only a changed variable that the template reads can change the output.
         if !has_other_text
             && let Some(names) = self.changed_variables.get_or_init(|| old.changed_variables(new))
         {
@@ -62,6 +63,7 @@ impl<'a> Comparer<'a> {
                 break;
             }
             let [before, after] = self.outputs(template, &machines, &os);
+            // Machines whose output is unchanged, but depends on the distribution: try them with the next one.
             let mut undecided = Vec::new();
             for (machine, (before, after)) in machines.into_iter().zip(before.into_iter().zip(after)) {
                 let Some((before, after)) = before.zip(after) else {
@@ -86,7 +88,7 @@ impl<'a> Comparer<'a> {
     /// Returns the old and the new output for each machine; `None` where it is not known.
     fn outputs(&mut self, template: &str, machines: &[Name<'_>], os: &Os) -> [Vec<Option<Output>>; 2] {
         let [old, new] = self.sides;
-        // Another pool does not move a machine that has its lease.
+        // Assume the same pool address on both sides, because a machine keeps its lease when the pool changes.
         let leased = old.link.ranges.first().map(|(first, _)| *first);
         let [before, after] = &mut self.renderers;
         [(old, before), (new, after)].map(|(side, renderer)| {

@@ -4,7 +4,7 @@ use std::ops::Range;
 
 use toml::de::{DeTable, DeValue};
 
-/// What a string is.
+/// What the string value of a field refers to.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) enum Kind {
     Template,
@@ -15,7 +15,7 @@ pub(super) enum Kind {
     Secret {
         is_encrypted: bool,
     },
-    /// A file that exists under this name.
+    /// A file that the folder's reader has found, with its name relative to the folder.
     Found(String),
     /// The MAC address of a machine.
     Mac,
@@ -81,7 +81,7 @@ fn collect<'a>(table: &'a DeTable<'_>, path: &mut Vec<&'a str>, fields: &mut Vec
     }
 }
 
-/// Returns `text` with the values that `new` returns for its `fields`. They must need no escapes.
+/// Returns `text` with each of its `fields` replaced by the value that `new` returns. New values must need no escapes.
 pub(super) fn rewrite(text: &str, fields: &[Field], new: impl Fn(&Field) -> Option<String>) -> String {
     let mut result = String::new();
     let mut done = 0;

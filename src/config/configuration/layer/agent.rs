@@ -81,7 +81,8 @@ impl<'de, T: FromStr<Err: fmt::Display>> Deserialize<'de> for OrFalse<T> {
                 if is { self.visit_str("true") } else { Ok(OrFalse(None)) }
             }
             fn visit_i64<E: Error>(self, number: i64) -> Result<OrFalse<T>, E> {
-                // The number could be meant as a count of CPUs, or lack its unit.
+                // Refuse a bare number: it could be meant as a count of CPUs. If it is no valid value as a string either,
+                // such as a rate without its unit, report that error instead.
                 self.visit_str::<E>(&number.to_string())?;
                 Err(E::custom(format!(
                     "this names CPUs and does not count them: write \"{number}\" for CPU {number}"

@@ -1,4 +1,4 @@
-//! The field `directories` of a scratch entry: which directories may live on a disk.
+//! Checks the field `directories` of a `scratch` entry, which moves directories such as `/var/lib/etcd` onto a local disk.
 
 use std::collections::BTreeMap;
 use std::path::Path;
@@ -136,7 +136,8 @@ impl SystemLayer {
 }
 
 impl Configuration {
-    /// Returns field and explanation for each list of a machine that replaces an inherited one, and lacks some of that.
+    /// Finds the `directories` lists of a machine that replace an inherited list and drop one of its paths.
+    /// Returns the field and an explanation for each.
     pub(crate) fn dropped_directories(&self, machine: Option<&str>) -> Vec<(String, String)> {
         let merged = self.system_layer(machine, &Os::default());
         let mut found = BTreeMap::new();

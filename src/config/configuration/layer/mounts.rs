@@ -39,6 +39,7 @@ impl TryFrom<String> for MountPoint {
     type Error = String;
 
     fn try_from(text: String) -> Result<Self, String> {
+        // `FilePath` refuses these directories, so check the rest of the path as if it were below /mnt.
         let below_kernel = ["/dev", "/proc", "/sys"].iter().find_map(|top| text.strip_prefix(top));
         match below_kernel.map(|rest| FilePath::try_from(format!("/mnt{rest}"))) {
             Some(Ok(_)) => Ok(Self(text)),

@@ -1,4 +1,7 @@
 //! The entries of `scratch`: filesystems and swap on a machine's own disks.
+//!
+//! An entry names its disks, or selects them by a *rule* such as `nvme`. A *volume* is an entry with all layers merged.
+//! An entry's *fault* is the reason why it cannot be used.
 
 use std::collections::BTreeMap;
 use std::fmt;
@@ -28,7 +31,7 @@ const NEEDED: [&str; 8] = ["/boot", "/root", "/usr", "/usr/bin", "/usr/lib", "/u
 /// Directories that an empty filesystem must not hide, including everything below them.
 const NEEDED_TREES: [&str; 6] = ["/bin", "/etc", "/lib", "/lib64", "/run", "/sbin"];
 
-/// Directories in which programs and users keep what must last.
+/// Directories that usually hold persistent data.
 const LASTING: [&str; 3] = ["/home", "/srv", "/var/lib"];
 
 /// An entry as it is written in one layer.
@@ -52,7 +55,7 @@ impl Shorthand for Scratch {
         "an entry with a name, like scratch.local = {disks = \"nvme\", mount = \"/scratch\"}";
 }
 
-/// The name of an entry. Disks carry it, so it identifies kept data.
+/// The name of an entry. The partition names on its disks contain it, so it identifies data that is kept across reboots.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Deserialize)]
 #[serde(try_from = "String")]
 pub(crate) struct ScratchName(pub(crate) String);
@@ -259,7 +262,7 @@ pub struct Volume {
     pub keep: bool,
     /// The codes of the disks that may be erased.
     pub erase: Vec<String>,
-    /// Why the entry cannot be used. It still keeps other entries from its disks.
+    /// Why the entry cannot be used. Such an entry still reserves its disks, so that other entries do not use them.
     pub fault: Option<String>,
 }
 

@@ -23,7 +23,7 @@ impl MachineList {
     }
 }
 
-/// A value of TOML. `toml::Value` needs a format that describes itself.
+/// A TOML value with an explicit type tag. `toml::Value` needs a self-describing format, and postcard is not one.
 #[derive(Serialize, Deserialize)]
 enum Tagged {
     Text(String),

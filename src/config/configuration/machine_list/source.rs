@@ -1,4 +1,6 @@
-//! Identifies all inputs from which a list of machines is built.
+//! Hashes all inputs from which a list of machines is built, so that a later configuration can reuse the list.
+//!
+//! A *text* is a TOML file of the configuration.
 
 use fabric::id::Hash;
 use serde::{Deserialize, Serialize};
@@ -24,7 +26,7 @@ pub(in crate::configuration) struct Source {
 }
 
 impl Source {
-    /// Whether `others` is this source without those texts.
+    /// Whether `others` has the same `rest` as this source, and no text that holds only sections of the list.
     pub(in crate::configuration) fn has_rest(&self, others: &Self) -> bool {
         others.texts.is_empty() && others.rest == self.rest
     }
@@ -100,7 +102,7 @@ impl Fingerprint {
     fn word(&mut self, kind: u8, text: &str) {
         self.rest.push(kind);
         self.rest.extend(text.as_bytes());
-        // No text has this byte.
+        // This terminator never occurs in UTF-8.
         self.rest.push(0xff);
     }
 }

@@ -134,14 +134,14 @@ impl Configuration {
         self.has_same_list_and_vars(other) || data(self) == data(other)
     }
 
-    /// Whether that is so for a reason which takes no look at the machines.
+    /// Whether `other` has the same machine list and shared `vars`: a fast proof of `has_same_data_as` that visits no machine.
     fn has_same_list_and_vars(&self, other: &Self) -> bool {
         self.has_same_list(other)
             && self.unlisted_groups == other.unlisted_groups
             && self.common_vars().eq(other.common_vars())
     }
 
-    /// Returns the `vars` outside of the list of machines, each with its group. That is empty for `[all]`.
+    /// Returns the `vars` of `[all]` and of the groups as (group, name, value). The group is empty for `[all]`.
     pub(super) fn common_vars(&self) -> impl Iterator<Item = (&str, &String, &toml::Value)> {
         let groups = self.groups.iter().map(|(name, layer)| (name.as_str(), layer));
         let layers = self.system.iter().map(|all| ("", all)).chain(groups);
@@ -180,7 +180,7 @@ impl Configuration {
             }
         }
         if has_other_groups {
-            // A group of that name replaces the list of all machines.
+            // A group named `all` replaces the built-in `groups.all`, the list of all machines.
             if self.group_names().contains("all") || other.group_names().contains("all") {
                 return None;
             }
@@ -200,7 +200,7 @@ impl Cluster {
         Self::with_machines(configuration, configuration.names_in_order())
     }
 
-    /// Leaves out all but these `machines`. That is enough for templates that read nothing about others.
+    /// Builds a cluster with only these `machines`. That is enough for templates that read nothing about other machines.
     pub(super) fn with_machines(configuration: &Configuration, machines: Vec<&str>) -> Self {
         let files = configuration.files.iter().map(|(name, content)| {
             let text = if configuration.secrets.contains(name) {

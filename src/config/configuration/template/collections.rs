@@ -174,7 +174,7 @@ fn product(state: &State<'_, '_>, lists: Rest<Value>) -> Result<Value, Error> {
     Ok(rows.into_iter().map(|row| Value::from(Tuple::new(row))).collect())
 }
 
-/// Returns the items of both lists once, in their order, if `keep` accepts in which of the lists they are.
+/// Implements the set operations: returns the distinct items of both lists, in order, for which `keep(in_first, in_second)`.
 fn select(first: &Value, second: &Value, keep: fn(bool, bool) -> bool) -> Result<Value, Error> {
     let first = items(first)?;
     let second = items(second)?;

@@ -21,7 +21,7 @@ const MAX_WHY: usize = 300;
 /// The output of a template.
 pub(super) struct Rendered {
     pub(super) output: Vec<u8>,
-    /// The steps that it took.
+    /// The steps (units of minijinja's fuel) that the rendering used.
     pub(super) steps: u64,
 }
 
@@ -111,6 +111,7 @@ impl Engine {
             kind => format!("{kind}{detail}"),
         };
         let file = error.name().unwrap_or(name);
+        // The engine does not see a first line `#jinja2:`, so its line numbers are then one too low.
         let has_header = matches!(self.world.template(file), Ok(Some(text)) if source::has_header(text));
         let line = error.line().map_or(1, |line| line + usize::from(has_header));
         let is_over_limit = matches!(error.kind(), ErrorKind::OutOfFuel | ErrorKind::WriteFailure);

@@ -92,7 +92,7 @@ pub(super) fn register(environment: &mut Environment<'static>) {
     );
 }
 
-/// Wraps the engine's conversion to a number, so that other text gives `zero`, as in Jinja.
+/// Wraps the engine's conversion to a number, so that text that is not a number gives `zero`, as in Jinja.
 fn or_zero(
     convert: Value,
     zero: Value,
@@ -103,7 +103,7 @@ fn or_zero(
     }
 }
 
-/// Reads the words that mean "no" as false. Anything else counts as in a condition.
+/// Converts the words that mean "no" to false. Any other value has the truth value that it has in an `if`.
 fn to_bool(value: &Value) -> bool {
     let is_no = |text: &str| ["no", "n", "off", "false", "0"].iter().any(|no| text.eq_ignore_ascii_case(no));
     value.is_true() && !value.as_str().is_some_and(is_no)

@@ -91,7 +91,8 @@ pub(super) fn mutable(value: &Value) -> Result<Value, Error> {
     }))
 }
 
-/// A value that can change. No lock is held while a template's values are examined, as they may contain this one.
+/// A list or dictionary that a template can change.
+/// Its lock is never held while other values are examined: they may contain this value, which would deadlock.
 #[derive(Debug)]
 enum Mutable {
     List(Mutex<Vec<Value>>),

@@ -1,4 +1,6 @@
-//! Hashes the output of one template for many machines. It renders once for each distinct input.
+//! Hashes the output of one template for many machines, the *subjects*.
+//!
+//! The *inputs* are the values that the template reads about a machine. Machines with equal inputs share one rendering.
 
 use fabric::id::Hash;
 use serde::{Deserialize, Serialize};
@@ -50,7 +52,7 @@ pub(super) fn run(
         let (steps, hash) = match engine.render(name, &view) {
             Ok(rendered) => (rendered.steps, Hash::of(&rendered.output)),
             Err(failure) if failure.is_over_limit => return Err(failure.problem),
-            // No output is invalid UTF-8.
+            // Output is UTF-8 and never contains 0xff, so the hash of an error differs from the hash of any output.
             Err(failure) => (FAILURE, Hash::of(&[&[0xff], failure.problem.why.as_bytes()].concat())),
         };
         spent += steps;

@@ -8,7 +8,7 @@ use regex_lite::{Captures, Regex, RegexBuilder};
 
 use super::filters::{add_filters, add_tests, invalid};
 
-/// The steps that compiling and running a short pattern is worth.
+/// The steps (engine fuel) that each use of a pattern costs: about the work of compiling and running a short one.
 const STEPS: u64 = 100;
 
 pub(super) fn register(environment: &mut Environment<'static>) {

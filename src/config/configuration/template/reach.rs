@@ -1,6 +1,7 @@
 //! Finds the files that templates can read, for any machine and without rendering them.
 //!
-//! A computed name counts as each name that it could become. So the answer may have too many files, and never too few.
+//! A file name that a template computes counts as every name that it could become. So the result, the templates' *reach*,
+//! may have too many files, and never too few.
 
 mod variables;
 
@@ -15,7 +16,7 @@ use crate::configuration::template::source;
 /// The words that may follow the name in a statement that reads a file.
 const MODIFIERS: [&str; 5] = ["ignore", "with", "without", "as", "import"];
 
-/// The names that an expression can have as its value.
+/// The file names that an expression can evaluate to: one exact name, or any name with a given start and end.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum Pattern {
     Exact(String),
@@ -155,6 +156,7 @@ fn of_choice(tokens: &[Token<'_>]) -> Vec<Pattern> {
     patterns
 }
 
+/// Returns the expression for the file name, without trailing words such as `ignore missing` or `as NAME`.
 fn without_modifiers<'a, 'b>(tokens: &'a [Token<'b>]) -> &'a [Token<'b>] {
     // Anywhere but after a value, such a word is the name of a variable.
     let is_end = |pair: &[Token<'_>]| match pair {
@@ -167,7 +169,7 @@ fn without_modifiers<'a, 'b>(tokens: &'a [Token<'b>]) -> &'a [Token<'b>] {
     tokens.windows(2).position(is_end).and_then(|last| tokens.get(..=last)).unwrap_or(tokens)
 }
 
-/// Returns the names of a list, of which the engine takes the first that exists, or of a single expression.
+/// Returns a pattern for each item of a list, or for a single expression. Of a list, the engine reads the first existing file.
 fn of_list(tokens: &[Token<'_>]) -> Vec<Pattern> {
     let opens = |token: &Token<'_>| matches!(token, Token::BracketOpen | Token::ParenOpen | Token::BraceOpen);
     match tokens {

@@ -36,7 +36,7 @@ impl Whitespace {
     pub(super) fn syntax(self) -> SyntaxConfig {
         let mut builder = SyntaxConfig::builder();
         builder.trim_blocks(self.trim_blocks).lstrip_blocks(self.lstrip_blocks).keep_trailing_newline(true);
-        // Only other delimiters can be invalid.
+        // Building fails only for custom delimiters, and none are set.
         builder.build().unwrap_or_default()
     }
 }

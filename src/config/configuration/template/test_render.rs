@@ -3,6 +3,8 @@
 //! A template has the same result for two machines if all values that it reads are the same. So only one of them is
 //! rendered. A template that lists all machines and also reads the machine's own name is still too costly in a large
 //! cluster: once it has used its budget, it is rendered only for machines whose values have a new shape.
+//!
+//! The *shape* of a value is a hash of its keys, lengths, types and truth values. A *subject* is a machine to render for.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::hash::{DefaultHasher, Hash, Hasher};
@@ -18,7 +20,7 @@ use crate::configuration::Problem;
 
 /// Steps after which only new shapes are rendered: a tenth of a second, or a short template for all machines.
 const BUDGET: u64 = 3_000_000;
-/// What a failure costs. The engine does not report its steps.
+/// The steps that are charged for a failed rendering, for which the engine reports no count.
 pub(super) const FAILURE: u64 = BUDGET / 100;
 
 /// The result of trying a template.
@@ -30,7 +32,7 @@ pub(crate) struct TestRendering {
     pub(crate) skipped: usize,
 }
 
-/// The results of one template, by the inputs that it has read and by their fingerprints.
+/// Caches the results of one template, by the set of inputs that it has read, and then by the fingerprints of their values.
 pub(super) struct ByInputs<T>(BTreeMap<BTreeSet<Input>, BTreeMap<Vec<Value>, T>>);
 
 impl<T: Copy> ByInputs<T> {

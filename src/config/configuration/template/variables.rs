@@ -120,7 +120,7 @@ impl View {
         self.own.as_ref().is_some_and(|own| own.reads_others.load(Ordering::Relaxed))
     }
 
-    /// Returns all machines, and records that.
+    /// Returns the whole cluster, and records that the template has read other machines.
     fn others(&self) -> &Arc<IndexedCluster> {
         if let Some(own) = &self.own {
             own.reads_others.store(true, Ordering::Relaxed);
@@ -133,14 +133,15 @@ impl View {
         self.host.and_then(|index| cluster.hosts.get(index)).unwrap_or(&cluster.stranger)
     }
 
-    /// Returns a small value that is equal for two machines only if the input is: for `vars`, where it is defined.
+    /// Returns a small value that is equal for two machines only if their values of `input` are equal.
+    /// For an entry of `vars`, that is the list of the layers that define the entry.
     pub(super) fn fingerprint(&self, input: &Input) -> Value {
         let Input::Var(name) = input else { return self.peek(input) };
         let defines = |index: &usize| self.world.vars.get(*index).is_some_and(|vars| vars.contains_key(name));
         self.host().layers.iter().copied().filter(defines).collect()
     }
 
-    /// Returns a value without recording it. An unknown one is undefined, so a template that prints it fails.
+    /// Returns the value of `input` without recording the read. An unknown value is undefined, so printing it fails.
     pub(super) fn peek(&self, input: &Input) -> Value {
         let host = self.host();
         let subject = self.own.as_ref().map_or(&host.subject, |own| &own.subject);
@@ -172,7 +173,7 @@ impl View {
         Some(value).filter(|value| !value.is_undefined())
     }
 
-    /// Returns the distribution, and records that.
+    /// Returns the distribution, and records that the template has read it.
     fn os(&self) -> Option<&Distribution> {
         self.read(Input::Os)?;
         Some(&self.own.as_ref()?.os)
@@ -308,6 +309,7 @@ impl Object for HostVars {
 #[derive(Debug)]
 struct Hosts {
     world: Arc<IndexedCluster>,
+    /// Wraps a machine as an entry of `nodes` or of `hostvars`.
     present: fn(Arc<View>) -> Value,
 }
 

@@ -36,7 +36,7 @@ pub fn isolate_templates() {
     if std::env::args_os().next().is_none_or(|name| name != NAME) {
         return IS_AVAILABLE.store(true, Ordering::Relaxed);
     }
-    // A crash is an answer here, and leaves no core file. When memory is short, the kernel ends this process first.
+    // A crash is the normal result of exceeding a limit, so write no core file. The OOM killer should pick this process first.
     let _ = nix::sys::prctl::set_dumpable(false);
     let _ = std::fs::write("/proc/self/oom_score_adj", "1000");
     let served = spawn(io::stdin(), io::stdout(), true).map(std::thread::JoinHandle::join);
@@ -103,7 +103,7 @@ impl Worker {
 
     fn cause_of_death(&mut self) -> Option<String> {
         let child = self.child.as_mut()?;
-        // Rust's runtime aborts in both cases, and only its message tells them apart.
+        // Rust's runtime aborts both on a failed allocation and on a stack overflow. Only its message tells them apart.
         let printed = io::read_to_string(child.stderr.take()?).unwrap_or_default();
         let signal = child.wait().ok().and_then(|status| Signal::try_from(status.signal()?).ok());
         if signal == Some(Signal::SIGXCPU) {
@@ -150,6 +150,7 @@ fn serve(mut input: impl Read, mut output: impl Write, is_child: bool) -> io::Re
     if is_child {
         limit(Resource::RLIMIT_AS, address_space() + (MAX_MEMORY << 20));
     }
+    // `RLIMIT_CPU` counts the process's total time, so raise it before each rendering.
     let renew_time = || {
         if is_child && let Ok(usage) = getrusage(UsageWho::RUSAGE_SELF) {
             let used = usage.user_time() + usage.system_time();

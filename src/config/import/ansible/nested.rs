@@ -11,7 +11,7 @@ use crate::yaml::{Node, Value};
 const OF_INTERFACE: [(&str, &str); 2] = [("ip4", "ipv4_address"), ("mac", "boot_mac")];
 const OF_BMC: [(&str, &str); 2] = [("ip4", "bmc_ip"), ("mac", "bmc_mac")];
 
-/// Removes these variables from the `host`, and returns them as plain ones.
+/// Removes the nested variables `bmc` and `network_interfaces` from `host`, and returns their addresses as flat variables.
 pub(super) fn take(host: &mut Node, subnet: Ipv4Net, owner: &str, remarks: &mut Remarks) -> Vec<Written> {
     let Value::Map(variables) = &mut host.value else { return Vec::new() };
     let mut written = Vec::new();
@@ -21,7 +21,7 @@ pub(super) fn take(host: &mut Node, subnet: Ipv4Net, owner: &str, remarks: &mut 
         written.extend(plain(&bmc, OF_BMC));
     }
     let Some(all) = variables.get("network_interfaces") else { return written };
-    // Releases up to 1.2 have a map by the names of the interfaces.
+    // BlueBanquise up to 1.2 uses a map from interface names, not a list.
     let interfaces: Vec<&Node> = match &all.value {
         Value::List(list) => list.iter().collect(),
         Value::Map(map) => map.values().collect(),

@@ -15,7 +15,7 @@ pub(super) fn split_port(pattern: &str) -> (&str, Option<u16>) {
     }
 }
 
-/// Returns the names of a pattern, if they are at `most` that many.
+/// Expands a pattern into host names. Fails if it is malformed, or has more than `most` names.
 pub(super) fn expand(pattern: &str, most: usize) -> Result<Vec<String>, String> {
     let too_many = || "the inventory has too many hosts: import a part of it".to_owned();
     let malformed = || format!("`{pattern}` is not a range of hosts, like n[01:32] or rack[a:c]");
@@ -42,7 +42,7 @@ pub(super) fn expand(pattern: &str, most: usize) -> Result<Vec<String>, String> 
     Ok(names.into_iter().map(|name| name + rest).collect())
 }
 
-/// Returns the first values of `FIRST:LAST` or `FIRST:LAST:STEP`, at `most` that many.
+/// Returns the values of `FIRST:LAST` or `FIRST:LAST:STEP`. A range of numbers is cut off after `most` values.
 fn values(range: &str, most: usize) -> Option<Vec<String>> {
     let (first, last, step) = match *range.split(':').collect::<Vec<_>>() {
         [first, last] => (first, last, 1),

@@ -35,7 +35,8 @@ pub(in crate::import) fn read(
     Ok(inventory)
 }
 
-/// Returns the entries of a map in the order of the file. Ansible takes a text for a map with that key.
+/// Returns the entries of a map in the order of the file.
+/// As in Ansible, a single word under `hosts` or `children` counts as a map with that one key.
 fn entries(name: &str, Node { line, value }: Node) -> Result<Vec<(String, Node)>, Unreadable> {
     let all = match value {
         Value::Map(all) => all,

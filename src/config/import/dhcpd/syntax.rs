@@ -25,7 +25,7 @@ impl Statement {
         start.iter().zip(keywords).all(|(word, keyword)| word.is(keyword)).then_some(rest)
     }
 
-    /// Whether this statement has run into a statement about hosts, which would then be lost.
+    /// Whether a missing `;` has joined this statement with a following one about a host, which the import would then lose.
     fn lacks_semicolon(&self) -> bool {
         let rest = self.words.get(1..).unwrap_or_default();
         let has_host = matches!(rest, [.., word, _] if word.is("host")) && self.block.is_some();

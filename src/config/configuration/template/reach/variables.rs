@@ -9,9 +9,9 @@ use minijinja::machinery::Token;
 /// The entries of `vars` that templates can read.
 #[derive(Debug, Default)]
 pub(crate) struct Variables {
-    /// Each word in the templates that follows no dot.
+    /// The identifiers that do not follow a dot. Each may name an entry of the machine's own `vars`.
     words: BTreeSet<String>,
-    /// Each other word, each string, and the variables that show who is in a group.
+    /// The names that may select an entry of any machine: identifiers after a dot, strings, `groups` and `group_names`.
     attributes: BTreeSet<String>,
     /// Whether a template computes a name, or takes the `vars` of a machine as a whole.
     reads_any: bool,
@@ -50,9 +50,9 @@ impl Variables {
     }
 }
 
-/// Whether the variable `word`, between these tokens, gives away no entry of `vars` that the template does not name.
+/// Whether this use of the variable `word` can read only entries of `vars` that the template names literally.
 fn names_its_value(word: &str, previous: Option<&Token<'_>>, after: &[Token<'_>]) -> bool {
-    // Both give only the names of the machines.
+    // `nodes | length` and `for name in nodes` read only the names of the machines.
     let lists_names = matches!(after, [Token::Pipe, Token::Ident("length" | "count"), ..])
         || matches!(
             (previous, after),
@@ -62,7 +62,7 @@ fn names_its_value(word: &str, previous: Option<&Token<'_>>, after: &[Token<'_>]
         "node" => names_field(after),
         "nodes" => lists_names || after_machine(after).is_some_and(names_field),
         "hostvars" => lists_names || after_machine(after).and_then(attribute).is_some(),
-        // It prints all variables.
+        // `debug()` prints all variables.
         "debug" => false,
         _ => true,
     }
