@@ -1,4 +1,4 @@
-//! Something that this machine lacks for a lab.
+//! Describes a prerequisite of a lab, such as a program, that this computer lacks.
 
 use std::fmt;
 

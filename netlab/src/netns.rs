@@ -111,7 +111,7 @@ impl Namespace {
         Ok(result.unwrap_or_else(|| unreachable!("the closure has run")))
     }
 
-    /// Is not generic, so that the program has the code for the thread only once.
+    /// Implements `run`. Takes a boxed closure, so that the code for the thread is compiled only once.
     fn run_boxed(&self, closure: Box<dyn FnOnce() + Send + '_>) -> Result<()> {
         let path = self.path();
         let inside = move || -> Result<()> {

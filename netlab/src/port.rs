@@ -1,4 +1,7 @@
-//! A port of a switch with the cable in it: a veth pair whose far end belongs to the node.
+//! A switch port and its cable: a veth pair that tests can disconnect, rate-limit, filter and impair.
+//!
+//! The "node" is the host, machine or other switch at the far end. To impair a cable (to inject faults), this process
+//! passes its frames through a "relay" in user space.
 //!
 //! Machines are behind a veth pair too, because a token bucket limits only what leaves an interface: a tap alone could
 //! be shaped in one direction.
@@ -26,7 +29,7 @@ const IPV6_LINK_GROUPS: &str = "ff02::1, ff02::2, ff02::1:2, ff02::1:ff00:0/104"
 /// What a switch drops at a port.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub struct PortFilter {
-    /// Multicast, but neither broadcast nor what IPv6 has in its place: neighbour discovery and DHCPv6.
+    /// Multicast frames. Broadcast still passes, and so do the IPv6 groups for neighbour discovery and DHCPv6.
     pub multicast: bool,
     /// The replies of DHCP and DHCPv6 servers, as DHCP snooping does at an untrusted port.
     pub dhcp_replies: bool,
@@ -199,6 +202,7 @@ impl Port {
         restored.map_err(Error::system("restore a cable"))
     }
 
+    /// Returns the names of the relay's veth pair: the end that the relay opens, and the end in the bridge.
     fn relay_interfaces(&self) -> [String; 2] {
         ["a", "b"].map(|end| format!("{}{end}", self.interface()))
     }
@@ -234,7 +238,7 @@ impl Port {
         Ok(())
     }
 
-    /// Makes the switch drop more frames that come in at this port. They pass while the link is impaired.
+    /// Adds `filter` to the rules for frames that enter the switch at this port. An impaired link bypasses the rules.
     ///
     /// # Errors
     /// When the port is gone.

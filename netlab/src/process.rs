@@ -1,4 +1,4 @@
-//! A program that the lab started and ends.
+//! A child process of the lab: starts it, signals it, waits for it and reads its log.
 //!
 //! Signals go to its process group, and only until it has been reaped: they can never reach a later process with the
 //! same id.
@@ -49,7 +49,7 @@ impl Process {
     /// Starts a command whose streams are set already; its messages go to `log`.
     pub(crate) fn spawn(name: &str, command: &mut Command, log: &Path) -> Result<Process> {
         tracing::debug!(name, command = tool::show(command), "start");
-        // In a group of its own Ctrl-C does not reach it: the lab ends its processes in order.
+        // A separate process group keeps Ctrl-C from the child, so that the lab can end its processes in order.
         let child = command
             .process_group(0)
             .spawn()

@@ -1,6 +1,6 @@
-//! The parts of a lab, and the order in which they are removed.
+//! The state that all handles of a lab share (directories, names, timeline), and the lab's teardown.
 //!
-//! Machines and hosts are killed (newest first); captures are stopped, after the last frame; the
+//! Teardown has this order: machines and hosts are killed (newest first); captures are stopped, after the last frame; the
 //! namespaces are deleted (newest first, so switches last); the event reader ends; directories and manifest are
 //! removed.
 
@@ -47,7 +47,7 @@ pub(crate) struct Shared {
     /// A short path, for sockets.
     run_directory: PathBuf,
     timeline: Timeline,
-    /// `None` once the lab is gone.
+    /// The reader of the event files. `None` once the lab is torn down.
     tailer: Mutex<Option<Arc<Tailer>>>,
     manifest: Mutex<Manifest>,
     /// For each name how often it was claimed, and whether it is in use.

@@ -114,7 +114,7 @@ pub fn tcp(addr: SocketAddr) -> Result<TcpListener, BindError> {
     open().map_err(|source| BindError::new(Transport::Tcp, addr, None, source))
 }
 
-/// Keeps other users from a TCP port for as long as the result exists. It accepts no connections.
+/// Reserves a TCP port against other users until the returned socket is closed. The socket accepts no connections.
 ///
 /// Sockets of the same user with `SO_REUSEPORT` can still use the port (socket(7)).
 ///
@@ -126,7 +126,7 @@ pub fn reserve(addr: SocketAddr) -> Result<OwnedFd, BindError> {
         socket.set_reuse_port(true)?;
         socket.set_reuse_address(true)?;
         socket.bind(&addr.into())?;
-        // The option has let it pass old connections. From now on it would let another user's socket pass this one.
+        // `SO_REUSEADDR` allowed the bind despite old connections. Left on, it would let another user bind the port too.
         socket.set_reuse_address(false)?;
         Ok(socket.into())
     };
@@ -150,7 +150,8 @@ pub fn udp(addr: SocketAddr, device: Option<&str>) -> Result<UdpSocket, BindErro
             setsockopt(&socket, sockopt::Ipv6RecvPacketInfo, &true)?;
         }
         socket.bind(&addr.into())?;
-        // Set only now, so that a server which has the port already is noticed. Any user could share a higher port.
+        // Set `SO_REUSEADDR` only after the bind, so that the bind fails if another server has the port already.
+        // On an unprivileged port the option would let any user share the port.
         if device.is_some() && (1..FIRST_UNPRIVILEGED_PORT).contains(&addr.port()) {
             socket.set_reuse_address(true)?;
         }

@@ -1,6 +1,6 @@
 //! Corrupts entries of the test corpora deterministically.
 
-/// xorshift64*: the same copies on every machine.
+/// A seeded random generator (xorshift64*), so that every machine produces the same corrupted copies.
 pub(crate) struct Random(pub(crate) u64);
 
 impl Random {

@@ -1,5 +1,7 @@
-//! A NIC for systems where this process may not create taps. QEMU shares the memory of the machine
-//! ([`vhost`](super::vhost)), and threads of this process copy frames between the queues of its NIC and its bridge.
+//! A "cable": the user-space backend of a virtio NIC, for systems where this process may not create taps.
+//!
+//! QEMU shares the machine's memory with this process ([`vhost`](super::vhost)). One thread per virtqueue copies frames
+//! between the NIC and the bridge in the machine's network namespace.
 //!
 //! ```text
 //! bridge ── tap0 ═ veth ═ wire0 ── packet socket ── threads ── queues in the machine's memory
@@ -36,7 +38,7 @@ use crate::offloads::{Interface, Offloads};
 
 /// The device that creates taps.
 const TUN: &str = "/dev/net/tun";
-/// Index of the machine's receive queue; the other one is its transmit queue.
+/// Index of the machine's receive queue. Index 1 is its transmit queue.
 const TO_MACHINE: usize = 0;
 const QUEUES: usize = 2;
 /// Largest queue that QEMU may set up, in descriptors (virtio 1.2, section 2.7).
@@ -72,7 +74,7 @@ pub(super) fn is_needed() -> bool {
     File::options().read(true).write(true).open(TUN).is_err()
 }
 
-/// Returns the socket to which QEMU connects NIC `number`.
+/// Returns the socket to which QEMU connects NIC `number`. `stem` is the machine's path in the run directory.
 pub(super) fn socket(stem: &Path, number: u8) -> PathBuf {
     stem.with_extension(format!("card{number}"))
 }
@@ -208,6 +210,7 @@ impl Nic {
         Ok(())
     }
 
+    /// Carries out a request of QEMU. Returns the reply, if the request needs one.
     fn handle(&mut self, kind: Kind, request: &Request) -> io::Result<Option<u64>> {
         let first = request.word(0);
         // In a request about a queue, the low half has the index of the queue, and the high half a value.
@@ -308,6 +311,7 @@ impl Nic {
         Ok(())
     }
 
+    /// Starts or restarts the thread of queue `index`, with the kick eventfd that `request` carries.
     fn start_queue(&mut self, index: u64, request: &Request) -> io::Result<()> {
         let memory = self.shared.memory();
         let mut ring = self.ring(index)?;
@@ -367,6 +371,7 @@ impl Shared {
         while !stop.load(Ordering::Relaxed) {
             let wait = |file| PollFd::new(file, PollFlags::POLLIN);
             let mut files = [wait(kick.as_fd()), wait(self.frames.as_fd())];
+            // Only the receive queue polls the packet socket, and not while it waits for the machine to add buffers.
             let from_bridge = index == TO_MACHINE && end == Outcome::NoFrames;
             if end != Outcome::Pause {
                 let files = files.get_mut(..1 + usize::from(from_bridge)).unwrap_or_default();
@@ -383,6 +388,7 @@ impl Shared {
         }
     }
 
+    /// Moves up to `BURST` frames of queue `index`, then interrupts the machine if its driver wants that.
     fn move_frames(&self, index: usize, frame: &mut Frame, stop: &AtomicBool) -> Result<Outcome, QueueError> {
         let Some(ring) = self.rings.get(index) else { return Ok(Outcome::NoBuffers) };
         let mut ring = ring.lock();
@@ -529,7 +535,8 @@ impl Shared {
     }
 }
 
-/// Returns buffers with their lengths to the machine, which sees them all at once (virtio 1.2, section 2.7.8).
+/// Returns buffers to the machine, which sees them all at once (virtio 1.2, section 2.7.8).
+/// Each entry of `used` is the index of a buffer's first descriptor, and the number of bytes written.
 fn add_used_all(queue: &mut Queue, memory: &GuestMemoryMmap, used: &[(u16, u32)]) -> Result<(), QueueError> {
     let Some(((last, length), others)) = used.split_last() else { return Ok(()) };
     let mut place = queue.next_used();

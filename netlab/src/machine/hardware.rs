@@ -51,21 +51,21 @@ pub struct Hardware {
 }
 
 impl Hardware {
-    /// Most disks. Their PCI addresses end below those of further NICs.
+    /// Maximum number of disks. Their PCI addresses must stay below that of the second NIC.
     pub const MAX_DISKS: usize = 8;
-    /// Most SATA disks: the ports of the controller.
+    /// Maximum number of SATA disks, which is the number of the controller's ports.
     pub const MAX_SATA_DISKS: usize = 6;
     /// Longest serial number in bytes, the same on all three buses.
     pub const MAX_SERIAL: usize = 20;
 
-    /// Makes it an arm64 machine, which is always emulated. It needs [`Uefi::arm64`](super::Uefi::arm64) or a kernel.
+    /// Selects an arm64 machine, which is always emulated. It needs [`Uefi::arm64`](super::Uefi::arm64) or a kernel.
     /// Its console is `ttyAMA0`, and its event port is `ttyS1` as on other machines.
     #[must_use]
     pub fn arm64(self) -> Hardware {
         Hardware { is_arm64: true, ..self }
     }
 
-    /// Splits its memory and its processors into two NUMA nodes. It needs two processors, and taps.
+    /// Splits the machine's memory and processors into two NUMA nodes. The machine needs two processors, and taps.
     #[must_use]
     pub fn two_numa_nodes(self) -> Hardware {
         Hardware { has_two_nodes: true, ..self }

@@ -1,7 +1,7 @@
 //! A virtual machine with real firmware, plugged into a switch.
 //!
-//! QEMU runs in a namespace of its own, where a bridge connects its tap with the cable to the switch. Where taps are
-//! forbidden, a [`cable`] takes their place. [`spec`] and [`hardware`] describe a machine,
+//! QEMU runs in a network namespace of its own, where a bridge connects its tap with the uplink to the switch. Where taps are
+//! forbidden, a vhost-user backend (a [`cable`]) takes their place. [`spec`] and [`hardware`] describe a machine,
 //! [`arguments`] turns that into QEMU's command line, [`accel`] checks whether KVM works, [`qmp`] talks
 //! to QEMU's monitor, and [`vga`] reads the screen.
 
@@ -41,7 +41,7 @@ use crate::shared::{Owned, Shared, Stage};
 use crate::switch::add_bridge;
 use crate::{Console, Error, Mac, Port, Process, Result, Switch, wait_until};
 
-/// Connects tap and cable inside the machine's namespace.
+/// The bridge that connects the taps and the uplink inside the machine's namespace.
 const BRIDGE: &str = "br0";
 /// The machine's end of the link to the switch.
 const UPLINK: &str = "uplink";
@@ -187,7 +187,7 @@ impl Machine {
         &self.0.name
     }
 
-    /// Returns the Ethernet address of its NIC.
+    /// Returns the MAC address of its NIC.
     #[must_use]
     pub fn mac(&self) -> Mac {
         self.0.mac
@@ -405,7 +405,8 @@ impl Machine {
     }
 }
 
-/// Creates the files of QEMU's `pipe` backend, and returns the input. The output goes straight into the file `events`.
+/// Creates the files of QEMU's `pipe` backend for the second serial port, and returns the input FIFO.
+/// The port's output goes straight into the file `events`.
 ///
 /// A socket with a log file would not do: QEMU logs a byte again each time it finds the socket full.
 fn prepare_port(port: &Path, events: &Path) -> std::io::Result<PathBuf> {

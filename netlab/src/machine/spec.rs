@@ -141,7 +141,7 @@ pub struct MachineSpec {
     pub uuid: Option<String>,
     /// Whether the guest can reboot. Otherwise a reboot powers it off, which ends failed boots early.
     pub reboots: bool,
-    /// Texts on the console that mean a failure: every wait ends.
+    /// Texts that mean a failure. When the console prints one, waits for this machine's console and events fail.
     pub failures: Vec<String>,
     /// Image files of its virtio disks. Firmware tries them before the network.
     pub disks: Vec<PathBuf>,
@@ -189,7 +189,7 @@ impl MachineSpec {
         MachineSpec { nics, ..self }
     }
 
-    /// Sets its Ethernet address.
+    /// Sets its MAC address.
     #[must_use]
     pub fn mac(self, mac: Mac) -> MachineSpec {
         MachineSpec { mac: Some(mac), ..self }

@@ -8,7 +8,7 @@ use std::path::Path;
 use super::Uefi;
 use crate::{Error, Mac, Result};
 
-/// Vendors of variables, in the byte order of UEFI.
+/// Vendor GUIDs of variables, in the byte order of UEFI.
 const GLOBAL: [u8; 16] = *b"\x61\xdf\xe4\x8b\xca\x93\xd2\x11\xaa\x0d\x00\xe0\x98\x03\x2b\x8c";
 const SECURITY_DATABASE: [u8; 16] = *b"\xcb\xb2\x19\xd7\x3a\x3d\x96\x45\xa3\xbc\xda\xd0\x0e\x67\x65\x6f";
 const SECURE_BOOT_ENABLE: [u8; 16] = *b"\xc7\x0b\xa3\xf0\x08\xaf\x56\x45\x99\xc4\x00\x10\x09\xc9\x3a\x44";
@@ -49,6 +49,7 @@ impl Uefi {
         Uefi::default().with_records(&record(&name, VLAN, OF_FIRMWARE, &id.to_le_bytes()), output)
     }
 
+    /// Copies the empty variable store to `output`, with the encoded variables `records` in it.
     fn with_records(self, records: &[u8], output: &Path) -> Result<Uefi> {
         let mut store = fs::read(&self.variables).map_err(Error::file("read", &self.variables))?;
         let free =

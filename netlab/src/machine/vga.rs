@@ -26,13 +26,13 @@ const START_LOW: u8 = 0x0d;
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct ScreenText {
-    /// What a monitor shows.
+    /// The lines that are on the screen.
     pub visible: String,
     /// The lines that have scrolled off the top, the oldest first. The VGA card holds up to 179.
     pub scrolled: String,
 }
 
-/// Reads the screen. The machine stands still meanwhile, because the monitor shares the VGA card's index registers with it.
+/// Reads the screen. Pauses the guest meanwhile, because QEMU's monitor and the guest use the same VGA index registers.
 pub(super) fn read(monitor: &Path) -> Result<ScreenText, String> {
     let was_running = qmp::execute(monitor, "query-status", &json!({}))?["running"] == true;
     qmp::execute(monitor, "stop", &json!({}))?;
@@ -85,6 +85,7 @@ fn decode(memory: &[u8], start: usize) -> ScreenText {
     let rows: Vec<String> =
         memory.as_chunks::<{ COLUMNS * CELL_BYTES }>().0.iter().map(|cells| row(cells)).collect();
     let first = start / COLUMNS;
+    // Linux has copied the rows from `copied` on to the beginning, so they would appear twice.
     let copied = rows.len().saturating_sub(ROWS - 1);
     let oldest = rows.iter().take(copied).skip(first + ROWS);
     ScreenText {

@@ -24,7 +24,7 @@ pub struct DhcpMessage {
     pub yiaddr: Ipv4Addr,
     /// The next server, which has the boot files.
     pub siaddr: Ipv4Addr,
-    /// The client's Ethernet address.
+    /// The client's MAC address.
     pub chaddr: Mac,
     /// The boot file of the BOOTP header, if any.
     pub file: String,

@@ -200,6 +200,7 @@ fn file_request(flow: &Flow, payload: &[u8]) -> Option<(&'static str, String)> {
     }
 }
 
+/// Appends `item` to `list`, or only counts it in `not_kept` if the list is full.
 fn keep<T>(list: &mut Vec<T>, item: T, not_kept: &mut u64) {
     if list.len() < MAX_SEEN {
         list.push(item);

@@ -7,7 +7,7 @@ use std::{fmt, fs, io};
 use super::Transport;
 use crate::netlink;
 
-/// Columns of a table of sockets, counted from the one after the state.
+/// Columns of a socket table such as `/proc/net/tcp`. Column 0 is the one after the state.
 const USER: usize = 3;
 const INODE: usize = 5;
 
@@ -56,7 +56,7 @@ impl PortOwner {
 
 /// Finds another program that has bound one of the UDP `ports` of this process, for the interface `index` with its `address`.
 ///
-/// [`udp`](super::udp) lets that happen, because a server for another interface may choose its device only afterwards.
+/// [`udp`](super::udp) allows a second bind, because a server for another interface may set its device only after its bind.
 ///
 /// # Errors
 /// If the kernel does not list the sockets.
@@ -89,7 +89,7 @@ pub fn listening_users(port: u16) -> Vec<u64> {
     [users("tcp"), users("tcp6")].concat()
 }
 
-/// Whether an `address` in a table of sockets is 127.0.0.1, or stands for all. Its words have the host's byte order.
+/// Whether an `address` in a socket table is 127.0.0.1 or the wildcard. The table prints 32-bit words in host byte order.
 fn has_localhost(address: &str) -> bool {
     let localhost = format!("{:08X}", u32::from_ne_bytes([127, 0, 0, 1]));
     address.ends_with(&localhost) || address.ends_with("00000000")
@@ -100,7 +100,7 @@ fn listening_inodes(transport: Transport, table: &str, port: u16) -> Vec<u64> {
     listening(transport, table, port, INODE, |_| true)
 }
 
-/// Returns one `column` of those sockets whose address `is_meant`.
+/// Returns one `column` of each socket in `table` that listens on `port`, at an address that `is_meant` accepts.
 fn listening(
     transport: Transport,
     table: &str,

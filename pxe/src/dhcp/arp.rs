@@ -2,6 +2,8 @@
 //!
 //! A node that chooses its own address waits for the answer ([`probe`]). Offers do not wait: the node probes the
 //! addresses of the pool in the background (`send_probe`).
+//!
+//! A device with proxy ARP answers for any address. It is recognised by its answers for sample addresses, and then ignored.
 
 use std::collections::BTreeSet;
 use std::io;
@@ -62,7 +64,7 @@ pub struct Prober<'a> {
 }
 
 impl<'a> Prober<'a> {
-    /// Returns a prober that knows no such device yet.
+    /// Returns a prober that has not found a device with proxy ARP yet.
     #[must_use]
     pub fn new(interface: &'a Interface) -> Self {
         Self { interface, families: Families::Ipv4, proxy: None }
@@ -92,6 +94,7 @@ impl<'a> Prober<'a> {
         Ok(self.user_of(address).await?.is_some())
     }
 
+    /// Returns the MAC address of a host that claims `address`, other than the known proxy ARP device.
     async fn user_of(&self, address: Ipv4Addr) -> io::Result<Option<[u8; 6]>> {
         let mut user = None;
         let is_user = |_, by| {
@@ -129,7 +132,8 @@ pub fn proxy_warning(device: ClientKey) -> String {
     )
 }
 
-/// Probes `addresses`, and passes each claim to `is_enough`. Returns true as soon as that does.
+/// Probes `addresses`, and calls `is_enough` with each claimed address and the claimant's MAC address.
+/// Returns true as soon as `is_enough` returns true, and false after the time `within`.
 async fn ask(
     interface: &Interface,
     families: Families,
@@ -180,7 +184,7 @@ async fn ask(
     }
 }
 
-/// Returns the one of `addresses` that an ARP packet claims, and for which NIC.
+/// Returns which of `addresses` an ARP packet claims, and the sender's MAC address.
 fn claim_in(packet: &[u8], addresses: &BTreeSet<Ipv4Addr>, own: [u8; 6]) -> Option<(Ipv4Addr, [u8; 6])> {
     let arp = Arp::parse(packet)?;
     Some((*addresses.iter().find(|address| arp.claims(**address, own))?, arp.sender_mac))
@@ -240,6 +244,7 @@ impl Arp {
         })
     }
 
+    /// Whether the sender uses `address` or probes for it, and is not this host, whose MAC address is `own`.
     fn claims(&self, address: Ipv4Addr, own: [u8; 6]) -> bool {
         let uses = self.sender == address;
         let probes = self.operation == REQUEST && self.sender.is_unspecified() && self.target == address;

@@ -1,4 +1,4 @@
-//! Reads from the frames of spanning tree whether the switch may be blocking this port (IEEE 802.1D-2004 §9.3).
+//! Parses spanning tree frames (BPDUs), which show whether the switch may be blocking this port (IEEE 802.1D-2004 §9.3).
 
 use std::time::Duration;
 
@@ -27,7 +27,7 @@ impl Bpdu {
         frame.starts_with(&[0x42, 0x42])
     }
 
-    /// Decodes such a frame; `None` if it says nothing about the port.
+    /// Decodes a spanning tree frame without its link header; `None` if it says nothing about the port.
     pub(super) fn parse(frame: &[u8]) -> Option<Self> {
         let &[_version, kind, flags, .., high, low] = frame.strip_prefix(&HEADER)?.first_chunk::<33>()?;
         let forward_delay =

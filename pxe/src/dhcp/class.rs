@@ -171,7 +171,7 @@ fn classify(packet: &Packet, key: &ClientKey) -> ClientClass {
     if let Some(uefi) = ipxe_under_uefi(packet) {
         let is_uefi = |arch| matches!(Firmware::of(arch), Firmware::Uefi | Firmware::Http);
         let uefi = uefi || arch.is_some_and(is_uefi);
-        // One that cannot run the boot script counts as firmware, and gets an iPXE that can.
+        // An iPXE that cannot run the boot script counts as firmware, and gets an iPXE that can.
         if can_run_script(packet, uefi) {
             return if uefi { ClientClass::UefiIpxe } else { ClientClass::BiosIpxe };
         }

@@ -18,7 +18,7 @@ pub const ETHERNET: u8 = 1;
 /// The `chaddr` field holds 16 bytes (RFC 2131 §2).
 pub const MAX_MAC_ADDRESS: usize = 16;
 
-/// Hardware type and address of a client: the key of its lease, its bucket and its rank list.
+/// Hardware type and address of a client. The key identifies its lease, and its hash decides which node answers it first.
 #[derive(Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(try_from = "Wire", into = "Wire")]
 pub struct ClientKey {

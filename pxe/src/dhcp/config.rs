@@ -1,6 +1,9 @@
 //! Configuration of the DHCP service.
 //!
 //! [`Config`] holds the operator's values; [`Settings`] is their checked form, which the core reads.
+//!
+//! The *link* is this node's own network segment. The *site's server* is a DHCP server outside of the fabric. A node that
+//! *yields* to that server stops assigning addresses and serves only boot files.
 
 use std::collections::BTreeSet;
 use std::net::{Ipv4Addr, Ipv6Addr};
@@ -71,7 +74,7 @@ pub struct Config {
     pub loaders: LoaderTable,
     /// Lease times.
     pub times: LeaseTimes,
-    /// How long each rank waits for the one before it.
+    /// The delay per rank: the node of rank N for a client waits N steps for another node's reply before it answers.
     pub step: Duration,
     /// How proxy offers name the boot file.
     pub proxy_style: ProxyStyle,
@@ -87,9 +90,9 @@ pub struct Config {
     pub sweep: bool,
     /// The kinds of addresses that this node has. Without IPv4, `server` is only its number.
     pub families: Families,
-    /// The site's server that the node had yielded to before this start. Only the start reads it.
+    /// The site's server that the node had yielded to in its previous run. Read only at the start.
     pub site_server: Option<ServerOffer>,
-    /// How often operators have asked the nodes to take over. Only the start reads it.
+    /// How often operators have asked the nodes to take over from the site's server. Read only at the start.
     pub takeovers: u64,
 }
 
@@ -150,7 +153,7 @@ impl Settings {
         Self::after(None, config)
     }
 
-    /// Does what [`Self::new`] does, without checking reservations that the settings `before` have checked.
+    /// Like [`Self::new`], but reuses the checked reservations of `before` if subnets and reservations are unchanged.
     pub(super) fn after(before: Option<&Self>, mut config: Config) -> Result<Self, ConfigError> {
         if config.mode == Mode::Auto && !config.families.has_ipv4() {
             // Without IPv4, the node does not compete with a DHCPv4 server, and cannot probe for one.
@@ -229,7 +232,7 @@ impl Settings {
         self.subnet_of(self.config.server).map_or(Authority::Auto, |served| served.subnet.authority)
     }
 
-    /// Returns the node's mode as the authority of its link modifies it.
+    /// Returns the configured mode, overridden by the subnet's setting of who assigns this link's addresses.
     pub(super) fn link_mode(&self) -> Mode {
         match (self.config.mode, self.link_authority()) {
             (Mode::Auto | Mode::Full, Authority::Site) => Mode::Proxy,
@@ -269,7 +272,7 @@ impl Settings {
         (served.pool.contains(address) || self.is_reserved(address)) && self.allows_lease(client, address)
     }
 
-    /// Whether a client may keep a lease of `address`. That is [`Self::allows`] without the pools, which a lease outlasts.
+    /// Whether a client may keep a lease of `address`. Unlike [`Self::allows`], accepts an address outside of the pools.
     pub(super) fn allows_lease(&self, client: &ClientIdentity<'_>, address: Ipv4Addr) -> bool {
         let Some(served) = self.subnet_of(address) else { return false };
         let own = self.reservation(client).is_some_and(|reservation| reservation.address == Some(address));

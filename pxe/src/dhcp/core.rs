@@ -8,6 +8,9 @@
 //!
 //! All nodes of a link receive a client's broadcast, and each has a *rank* for that client. Rank 0 answers at once. The
 //! others are *standbys*: each waits one `step` per rank, and answers only if it has seen no reply by then.
+//! A node's *turn* comes when that wait ends.
+//!
+//! The *site's server* is a DHCP server outside of the fabric. A node that *yields* to it serves only boot files.
 
 mod authority;
 mod bootp;
@@ -93,7 +96,8 @@ pub const MEMBER_GRACE: Duration = Duration::from_secs(120);
 pub const MAX_MEMBERS: usize = 16_384;
 /// Shortest time between two reports of a full pool.
 const REPORT_FULL_AGAIN: Duration = Duration::from_secs(60);
-/// Least age of an offer that its client has missed. Copies of one DISCOVER arrive sooner, and no client retries sooner.
+/// A DISCOVER that arrives at least this long after an offer shows that the client has missed the offer.
+/// Duplicates of one DISCOVER arrive sooner, and no client retries sooner.
 const MISSED_OFFER: Duration = Duration::from_millis(250);
 
 /// How a packet arrived.
@@ -168,6 +172,7 @@ pub struct Core {
     sweep: Sweep,
     port: Port,
     proxy_arp: ProxyArp,
+    /// The ARP checks that run before an address moves to another client. Unrelated to `Config::takeovers`.
     takeovers: Takeovers,
     ipv6: Ipv6,
     routers: Routers,
@@ -218,7 +223,7 @@ impl Request {
         self.packet.address_option(OptionCode::ServerIdentifier) == Some(server)
     }
 
-    /// Whether it names its relay as the server, because that relay overrides the identifier of each server.
+    /// Whether the request names its relay as the server, because the relay overrides the server identifier (RFC 5107).
     fn names_relay(&self) -> bool {
         self.packet.server_override().is_some_and(|relay| self.names_server(relay))
     }
@@ -368,8 +373,8 @@ impl Core {
 
     /// Returns the free address that a client requests from another server, if that client or server is behind a router.
     ///
-    /// Such servers see none of each other's replies, and a partition may keep their records apart. But they all get the
-    /// REQUESTs, so the first REQUEST for an address decides.
+    /// Servers on different links see none of each other's replies, and a partition may block their lease records. But they
+    /// all get the REQUESTs, so the first client that requests an address gets it.
     fn chosen_across_relay(&self, request: &Request) -> Option<Ipv4Addr> {
         let packet = Some(&request.packet).filter(|packet| packet.message_type == MessageType::Request)?;
         let server =

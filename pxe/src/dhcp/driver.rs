@@ -5,6 +5,8 @@
 //! (`EVENTS`, `OBSERVATIONS`; a slow reader loses the oldest). The task ends when its handle is stopped or dropped. A
 //! client in the middle of an exchange then retries, and another node answers. Aborting the task loses only leases that
 //! were not replicated yet.
+//!
+//! The *site's server* is a DHCP server outside of the fabric. A node that *yields* to it serves only boot files.
 
 mod port;
 mod relay_port;

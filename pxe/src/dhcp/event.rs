@@ -60,7 +60,7 @@ pub enum Stage {
     Yielded,
     /// An unknown host uses an address of the pool.
     Foreign,
-    /// This node had yielded, and gives addresses again.
+    /// This node had left the addresses to another server, and assigns them again.
     Resumed,
 }
 

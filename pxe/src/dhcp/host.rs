@@ -5,7 +5,7 @@
 //!
 //! A change of the address breaks all connections of a machine, so the client departs from the RFC in two ways:
 //!
-//! - It keeps an address whose lease has ended, and continues to ask. An offline server gives it to nobody else.
+//! - It keeps an address whose lease has ended, and continues to ask. An offline server cannot reassign the address.
 //! - It gives up only an address of the site, when a site's server refuses that address or offers another. So neither a
 //!   router that somebody has plugged in, nor a change of the configuration, moves the machines of a fabric.
 //!
@@ -49,7 +49,7 @@ const MAX_REQUESTS: u32 = 3;
 const REFUSAL_WAIT: Duration = Duration::from_secs(1);
 /// Time for the machine to remove a refused address. Until then the address would answer a server's ping, and seem taken.
 const WITHDRAWAL_WAIT: Duration = Duration::from_secs(1);
-/// Pause between two requests for the present address from a server that offers another.
+/// Pause between two *claims*: REQUESTs for the present address, sent to a server that has offered another address.
 const CLAIM_PAUSE: Duration = Duration::from_secs(3600);
 /// Pause after a DECLINE (RFC 2131 §3.1).
 const DECLINE_PAUSE: Duration = Duration::from_secs(10);
@@ -273,7 +273,7 @@ impl Client {
         self.takes_lease(now, lease.terms.is_from_node).then_some(lease)
     }
 
-    /// Whether the client takes a lease from a node, or from another server.
+    /// Whether the policy allows a lease from a node (if `is_from_node`), or from another server (if not).
     fn takes_lease(&self, now: Duration, is_from_node: bool) -> bool {
         match self.policy.authority {
             Authority::Auto => {
@@ -356,7 +356,8 @@ impl Client {
 
     /// Returns the state that decides the next packet.
     fn state(&self, now: Duration) -> State<'_> {
-        // dnsmasq would refuse the renewal if it has reserved another address. It is better to move now than amid work.
+        // Confirm a claimed address at once: dnsmasq would refuse the renewal if it has reserved another address.
+        // It is better to change the address now than while the machine runs jobs.
         let must_confirm = self.needs_confirmation || self.client_lease.is_claimed && self.may_change_address;
         if !must_confirm && let Some((lease, address)) = self.valid_lease(now).zip(self.address) {
             return if now < lease.renew_at {
@@ -433,7 +434,7 @@ impl Client {
                 let is_present = self.address == Some(reply.yiaddr);
                 return Lease::of(&reply, self.sent_at).filter(|_| is_offered || is_present);
             }
-            // The next timeout starts again, so that a server that always refuses causes no flood.
+            // The client restarts only at its next timeout, so that a server that always refuses causes no flood.
             MessageType::Nak if is_chosen || self.offer.is_none() => {
                 if !may_lease && self.policy.authority != Authority::Auto {
                     return None;

@@ -121,7 +121,7 @@ impl LoaderTable {
     }
 
     /// Sets a file whose name says why a class has no loader. Firmware prints the name, and fails to load the file.
-    /// Only the sole DHCP server of a link names it, because another server may have a real loader.
+    /// A node offers the file only if it is the link's sole DHCP server, because another server may have a real loader.
     pub fn set_notice(&mut self, class: ClientClass, file: Loader) {
         self.notices.insert(canonical(class), file);
     }

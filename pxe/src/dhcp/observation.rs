@@ -1,4 +1,4 @@
-//! What the DHCP service sees of a client that may keep it from booting.
+//! Findings of the DHCP service that may explain why a client does not boot.
 
 use std::net::Ipv4Addr;
 

@@ -23,7 +23,7 @@ pub const MAX_ECHOED_OPTION: usize = 255;
 
 /// Ports of DHCP clients and servers (RFC 2131 §4.1).
 pub(super) const CLIENT_PORT: u16 = 68;
-/// From this port upwards, any user of a machine could pass as another machine's firmware.
+/// The first unprivileged port. From such a source port, any user of a machine could pose as another machine's firmware.
 pub(super) const FIRST_USER_PORT: u16 = 1024;
 pub(super) const SERVER_PORT: u16 = 67;
 

@@ -37,7 +37,7 @@ pub(crate) enum Frames {
     Dhcp6Replies,
     /// ARP.
     Arp,
-    /// ARP without probes, whose senders have no address. The sweeps of all nodes would otherwise wake each of them.
+    /// ARP, except probes, whose sender address is 0.0.0.0. Otherwise each node's probes of the pool would wake all nodes.
     ArpSenders,
     /// IPv4 and ARP of other hosts, which show that the switch port forwards, and BPDUs, which tell why it may not.
     Forwarded,

@@ -1,5 +1,7 @@
 //! The addresses of a subnet, and the order in which they are tried for a client.
 //!
+//! A client's hash selects its *bucket*, and the *leader* of a bucket is the node that answers its clients first.
+//!
 //! The pool is divided into one slice per bucket. The search for a client starts in the slice of its bucket, at an
 //! offset given by its hash, wraps around that slice and then visits the others. It visits each address once, so it
 //! fails only when no address is free. The lease table knows which addresses are taken.

@@ -103,7 +103,7 @@ pub(super) fn answer(probe: &Packet, server: Ipv4Addr, fabric: FabricId) -> Vec<
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) struct SiteServerNotice {
     pub(super) offer: ServerOffer,
-    /// The number of the fabric's takeovers when the site's server was last known to exist.
+    /// How often operators had asked the nodes to take over when the site's server was last known to exist.
     pub(super) takeovers: u64,
     /// Whether the nodes gave the addresses before that server appeared. Nodes of 0.6.0 neither send nor read this byte.
     pub(super) is_newcomer: bool,

@@ -1,6 +1,8 @@
 //! Decides for each subnet whether this node assigns addresses, and notices when clients wait for the site's server.
 //!
-//! The configuration [may name who assigns them](Authority). Otherwise [`site`](super::site) finds that out.
+//! The configuration [may name who assigns the addresses](Authority). Otherwise [`site`](super::site) finds that out.
+//!
+//! The *site's server* is a DHCP server outside of the fabric. A node that *yields* to it serves only boot files.
 
 use std::net::Ipv4Addr;
 use std::time::Duration;
@@ -26,19 +28,20 @@ pub struct SiteState {
     pub authority: Authority,
     /// The offer of the server that the node has yielded to: see [`Core::site_offer`].
     pub offer: Option<ServerOffer>,
-    /// The number of takeovers that this server has outlasted.
+    /// How often operators had asked the nodes to take over when the site's server was last seen.
     pub takeovers: u64,
     /// Whether machines ask for addresses, and get none from the site's server.
     pub has_waiting_clients: bool,
     /// Another server that has lately given an address, and to which the nodes do not yield.
     pub rival: Option<Ipv4Addr>,
-    /// Whether the nodes gave the addresses before the server of `offer` appeared. The next start must not remember it.
+    /// Whether the nodes assigned the addresses before the server of `offer` appeared.
+    /// The caller must not store such a server for the next start.
     pub is_newcomer: bool,
     /// Whether the node answers only listed machines, because another fabric was on the link first.
     pub defers_to_fabric: bool,
 }
 
-/// The DISCOVERs that this node has left to the site's server since that last gave an address.
+/// The times of the first and the last DISCOVER left to the site's server since that server last assigned an address.
 #[derive(Debug, Clone, Copy)]
 pub(super) struct Unanswered {
     first: Time,

@@ -9,7 +9,7 @@ use crate::dhcp::event::{BootEvent, Stage};
 use crate::dhcp::lease::Holder;
 use crate::dhcp::packet::bootp_request;
 
-/// Shortest time between two reports. Such a client asks for ever.
+/// Shortest time between two reports. A BOOTP client retries for ever.
 const REPORT_AGAIN: Duration = Duration::from_secs(30);
 const REASON: &str =
     "it asks by BOOTP, which nodes do not serve: switch it to DHCP, or give it a static address";

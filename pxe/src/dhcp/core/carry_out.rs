@@ -1,4 +1,7 @@
 //! Executes the plan that [`super::decide`] made for a request: changes leases, sends the reply, reports and counts.
+//!
+//! A *standby* is a node that answers because the nodes ranked before it stayed silent. A *block* is a lease that marks an
+//! address as used by an unknown host. An *untrusted port* is a switch port whose DHCP replies are dropped by DHCP snooping.
 
 use std::net::{Ipv4Addr, SocketAddrV4};
 use std::time::Duration;
@@ -15,13 +18,15 @@ use crate::dhcp::v6;
 
 /// Shortest lease, whatever the client asks for: with a shorter one it would renew constantly.
 const MIN_LIFETIME: Duration = Duration::from_secs(60);
-/// How much earlier than its lease a record may end. Standbys answer within this time of the first rank.
+/// An ACK for a repeated REQUEST writes no new record if the existing record ends at most this much earlier.
+/// Standbys answer within this time of the first rank.
 const ONE_EXCHANGE: Duration = Duration::from_secs(2);
 /// Declined addresses and those of unknown hosts may block at most 1/N of a pool: a hostile client could otherwise
 /// decline all of it.
 const MAX_TAKEN_SHARE: u32 = 4;
 
 impl Core {
+    /// Executes `plan`. An offer may have to wait for a probe; the request is then queued and decided again.
     pub(super) fn carry_out(&mut self, request: &Request, plan: &Plan, as_standby: bool) {
         let cleared = match plan {
             Plan::Offer(choice) => self.clear_offer(request, choice, as_standby),
@@ -63,7 +68,7 @@ impl Core {
                 self.offer(request, choice.address);
             }
             Plan::Ack(address) => self.ack(request, address),
-            // The node's claim protects the address. A record for each renewal would reach all nodes.
+            // Writes no lease: the node's `Member` lease protects the address, and each new record would go to all nodes.
             Plan::NodeAck(address) => {
                 self.counters.acks += 1;
                 self.send_lease(request, MessageType::Ack, address, Stage::Ack);
@@ -256,7 +261,7 @@ impl Core {
         self.write(Holder::Foreign(address), address, LeaseState::Declined, TAKEN_HOLD);
     }
 
-    /// Whether as many addresses of a subnet are blocked as may be. Unknown hosts may then use further ones.
+    /// Whether a subnet has reached its limit of blocks. Unknown hosts may then use addresses that are not blocked.
     pub(super) fn has_most_blocks(&self, served: &ServedSubnet) -> bool {
         let count = u32::try_from(self.blocks(served).count()).unwrap_or(u32::MAX);
         count >= served.pool.size().div_ceil(MAX_TAKEN_SHARE)

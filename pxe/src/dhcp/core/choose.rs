@@ -1,4 +1,8 @@
 //! Chooses the address that a client is offered.
+//!
+//! In order of preference: its reserved or current address, an available one, one that only other nodes' records show as
+//! leased, and that of the oldest open offer. A client's use of an address is *confirmed* if this node has sent or seen the
+//! ACK, or has seen the client answer ARP.
 
 use std::net::Ipv4Addr;
 
@@ -85,8 +89,8 @@ impl Core {
             || self.settings.is_reserved_for_another(&request.client.identity(), address)
     }
 
-    /// Returns who keeps the address, for the purpose of this request. If the client has reserved the address or is
-    /// renewing it, leases that this node cannot confirm do not displace it.
+    /// Returns who keeps the address, for the purpose of this request. If the address is reserved for the client, or the
+    /// client is renewing it, leases that this node cannot confirm do not displace the client.
     fn owner_for(&self, request: &Request, address: Ipv4Addr) -> Option<Holder> {
         let reservation = self.settings.reservation(&request.client.identity());
         let reserved = reservation.is_some_and(|reservation| reservation.address == Some(address));
@@ -102,7 +106,7 @@ impl Core {
     }
 }
 
-/// The search for one client's address: the rules of [`Core::choose`], and then the tests that they share.
+/// The search for one client's address. Its methods are the steps of [`Core::choose`] and their shared predicates.
 struct Search<'a> {
     core: &'a Core,
     request: &'a Request,
@@ -141,7 +145,7 @@ impl<'a> Search<'a> {
         }
     }
 
-    /// Chooses an address that may be in use, unless the request has waited for too many others.
+    /// Chooses an address that ARP must check before the offer; `None` if the request has waited `MAX_WAITS` times.
     fn after_probes(&self, address: Ipv4Addr) -> Option<Choice> {
         (self.request.waits < MAX_WAITS).then_some(Choice { may_be_in_use: true, ..Choice::of(address) })
     }
@@ -157,7 +161,7 @@ impl<'a> Search<'a> {
         requested.filter(|&address| self.may_get(address) && self.is_free(address))
     }
 
-    /// Returns the first free address of the client's probe sequence.
+    /// Returns the first free address in the client's search order of the pool.
     fn first_free(&self) -> Option<Ipv4Addr> {
         let pool = &self.served.pool;
         if self.core.table.is_full(pool) {
@@ -231,7 +235,7 @@ impl<'a> Search<'a> {
             || takeovers.is_defended(*now, address)
     }
 
-    /// Returns what the leases say of an address; `None` if it is in use whatever they say.
+    /// Returns the state of an address in the lease table; `None` if other evidence shows that it is in use.
     fn occupancy(&self, address: Ipv4Addr) -> Option<Occupancy> {
         // A machine that reboots may still be listed as a node.
         let is_of_node = || self.core.is_address_of_a_node(address) && self.last() != Some(address);

@@ -25,6 +25,7 @@ impl Discovers {
         self.0.push_back((discover.key(), discover.packet.xid));
     }
 
+    /// Whether a remembered DISCOVER began the transaction of `request`.
     fn began(&self, request: &Request) -> bool {
         self.0.contains(&(request.key(), request.packet.xid))
     }

@@ -124,8 +124,8 @@ impl Core {
 
     /// Whether a client got its lease as firmware or as a boot loader, from whichever node.
     ///
-    /// Records do not name the class of a client, but such a lease is short. An operating system renews its own long
-    /// before so little of it is left.
+    /// Records do not name the class of a client, so the remaining time decides: a boot lease is short, and an operating
+    /// system renews its lease long before so little time is left.
     #[must_use]
     pub fn has_boot_lease(&self, now: Time, key: ClientKey) -> bool {
         let own = self.reservation_of(key).and_then(|reservation| reservation.overrides.times);

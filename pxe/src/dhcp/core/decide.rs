@@ -2,6 +2,8 @@
 //!
 //! The rules are those of RFC 2131 §4.3 for a server that owns its pool: a client may keep an address of the pool that
 //! nobody else holds, and an address of another network is refused.
+//!
+//! Each node has a *rank* for a client. Rank 0 answers at once; the other nodes, the *standbys*, wait for their turn.
 
 use std::net::Ipv4Addr;
 
@@ -77,7 +79,7 @@ impl Core {
             MessageType::Request => match RequestKind::of(&request.packet) {
                 _ if self.acting_for(request) == Mode::Proxy => Some(self.decide_proxy_request(request)),
                 None => Some(Plan::Silent),
-                // Each target of the relay gets it.
+                // The relay forwards this REQUEST to several nodes, and it names none of them. So the rank decides.
                 Some(RequestKind::Selecting { .. }) if self.takes_offer_through_relay(request) => None,
                 Some(RequestKind::Selecting { .. }) => Some(self.decide(request)),
                 Some(_) => alone.then(|| self.decide(request)),
@@ -134,7 +136,7 @@ impl Core {
     }
 
     /// Whether the client is a live node with the strongest claim to this address.
-    /// It keeps the address until it reboots, even if the configuration now gives that to another host.
+    /// Such a node keeps the address until it reboots, even if the configuration assigns the address to another host.
     fn is_node_at(&self, request: &Request, address: Ipv4Addr) -> bool {
         let is_claim = |lease: &Lease| {
             lease.state == LeaseState::Member && lease.address == address && lease.expires.is_none()

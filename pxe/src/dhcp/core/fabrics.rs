@@ -1,7 +1,7 @@
 //! Recognises nodes that are not members of this fabric, so that they are not mistaken for the site's DHCP server.
 //!
-//! Such a node belongs to another fabric, or to this one: it is revoked, a clone, or has just started. Its probes show
-//! that, and so does the [mark](crate::dhcp::probe::mark) in its replies.
+//! Such a node belongs to another fabric, or it belongs to this one and is revoked, a clone, or has just started. It is
+//! recognised by its *probes* (DISCOVERs that look for other servers), or by the [mark](crate::dhcp::probe::mark) in its replies.
 //!
 //! A node *defers* to another fabric that was on the link first: it answers only listed machines. That is so if the node
 //! detects the other fabric before its own has booted a machine, or just after its start. A fabric that has booted an
@@ -72,7 +72,7 @@ impl Fabrics {
         self.other.is_some_and(|(_, seen)| now.since(seen) < ON_LINK)
     }
 
-    /// Whether a server that has not shown to be a node may still do so. A switch may hide any reply.
+    /// Whether an unknown server may still turn out to be a node of the other fabric. A switch may hide any reply.
     pub(super) fn may_have_unknown_nodes(&self, now: Time) -> bool {
         self.has_other(now) && self.other.is_some_and(|(appeared, _)| now.since(appeared) < ALL_KNOWN)
     }
@@ -104,7 +104,7 @@ impl Core {
         self.fabrics.machines = machines;
     }
 
-    /// Notes a request that this node answers with `plan`.
+    /// Records that this fabric has booted a machine, if `plan` serves a boot client.
     pub(super) fn note_answer(&mut self, request: &Request, plan: &Plan) {
         if request.client.class.boots() && matches!(plan, Plan::Ack(_) | Plan::ProxyOffer | Plan::ProxyAck) {
             self.fabrics.has_booted = true;

@@ -7,7 +7,9 @@
 //! | DECLINE | DECLINE | success |
 //! | RELEASE | nothing, because firmware releases its address just before iPXE needs it | success |
 //!
-//! Only boot clients and the machines' own clients are answered. Without IPv4, so are all hosts that the fabric knows.
+//! Only boot clients, first stages and nodes are answered. Without IPv4, so is every host with a lease or a reservation.
+//!
+//! Each node has a *rank* for a client. Rank 0 answers at once; later ranks *stand by* and answer after a delay.
 
 use std::collections::VecDeque;
 use std::net::{Ipv4Addr, SocketAddrV6};
@@ -33,7 +35,7 @@ use crate::ra::Router;
 /// The ranks that stand by for the first packet of a boot client on the link. Replies reach the client alone, and not
 /// every answer causes a lease record, so each of these nodes may answer.
 pub(super) const FIRST_RANKS: usize = 4;
-/// How many times as many ranks stand by for each second that a client has been waiting.
+/// The factor by which the number of ranks that stand by grows with each second that a client has been waiting.
 const MORE_RANKS: usize = 4;
 /// Shortest time between two reports of clients that cannot be identified.
 const REPORT_AGAIN: Duration = Duration::from_secs(300);
@@ -97,7 +99,7 @@ impl Core {
         }
     }
 
-    /// Handles a datagram to port 547. Only those of relays count: the others do not show their Ethernet address.
+    /// Handles a UDP datagram to port 547 if a relay sent it. A direct client's datagram does not show its MAC address.
     pub fn handle_relayed_ipv6(&mut self, now: Time, bytes: &[u8], relay: SocketAddrV6) {
         self.advance(now);
         if self.own_prefix().is_some() && is_relayed(bytes) {
@@ -194,7 +196,7 @@ impl Core {
         }
     }
 
-    /// Confirms a RELEASE or a DECLINE. Firmware waits for that before it starts its loader.
+    /// Answers a RELEASE or a DECLINE. Firmware waits for the answer before it starts its loader.
     fn note_return(&mut self, request: &Request, kind: MessageType) {
         if !self.may_answer(request) {
             return;
@@ -253,6 +255,7 @@ impl Core {
         });
     }
 
+    /// Returns the extra network settings (prefix length, IPv4 router, name) for a machine's first stage or node.
     fn grant(&self, request: &Request, subnet: &Subnet) -> Option<Grant> {
         let has_ipv4 = self.families().has_ipv4();
         let reservation = self.settings.reservation(&request.client.identity());
@@ -267,8 +270,8 @@ impl Core {
         })
     }
 
-    /// Whether a client gets an address although it neither boots nor is a node: a device, or a system that a machine
-    /// has booted from a foreign image or from its disk. With IPv4 they use that.
+    /// Whether a client gets an IPv6 address although it neither boots nor is a node. Such a client is a device, or a system
+    /// that a machine has booted from a third-party image or from its disk. If the fabric has IPv4, these clients use IPv4.
     pub(super) fn serves_plain_ipv6(&self, key: ClientKey) -> bool {
         let has_lease = self.table.get(&Holder::Client(key)).is_some_and(|lease| lease.is_live(self.now));
         !self.families().has_ipv4() && (has_lease || self.reservation_of(key).is_some())
@@ -283,7 +286,7 @@ impl Core {
         }
     }
 
-    /// Reports a boot client behind a relay whose Ethernet address nothing shows.
+    /// Reports a boot client whose MAC address is missing from its relayed message.
     fn report_unknown(&mut self, client: &Client) {
         if !client.class.boots()
             || self.ipv6.reported_unknown.is_some_and(|at| self.now.since(at) < REPORT_AGAIN)

@@ -1,4 +1,7 @@
-//! Keeps machines booting when a rogue DHCP server appears on the link of a working fabric.
+//! Keeps machines booting when a rogue DHCP server (a *newcomer*) appears on the link of a working fabric.
+//!
+//! A node that *yields* to a server stops assigning addresses. A *rival* is a server to which the nodes do not yield.
+//! A *takeover* is an operator's request that the nodes assign addresses again.
 //!
 //! | the server | mode auto |
 //! |---|---|
@@ -33,7 +36,7 @@ impl Core {
         self.has_leased || self.has_neighbours()
     }
 
-    /// Whether another node has an address of the link's subnet. Its claim outlasts the lease with which it booted.
+    /// Whether another node has an address of the link's subnet. Its `Member` lease outlasts the lease with which it booted.
     pub(super) fn has_neighbours(&self) -> bool {
         let own = Holder::Client(self.settings.config.own);
         self.table.iter().any(|lease| {
@@ -41,7 +44,8 @@ impl Core {
         })
     }
 
-    /// Starts a [check](Self::check_site_server) of a server that is not the site's own. Machines wait for it in vain.
+    /// Starts a [check](Self::check_site_server) of the server that this node has yielded to, unless it may be the site's own.
+    /// Called when machines have waited in vain for an address from that server.
     pub(super) fn check_newcomer(&mut self) {
         let Some(offer) = self.site_offer().filter(|_| self.site.check_ends().is_none()) else { return };
         if self.settings.link_mode() != Mode::Auto || !self.settings.is_on_its_subnet() {

@@ -16,7 +16,7 @@ const NO_IPV4: &str = "its firmware asks over IPv4, and the configuration has `i
                        over IPv6 first in its boot order. A BIOS has neither, and needs iPXE in its NIC";
 
 impl Core {
-    /// Answers iPXE, and reports firmware: that may never try IPv6.
+    /// Answers iPXE with a placeholder. Reports firmware that asks over IPv4, because it may never try IPv6.
     pub(super) fn handle_without_ipv4(&mut self, request: &Request) {
         if request.client.class.is_ipxe() {
             self.note_ipxe(request);

@@ -1,4 +1,4 @@
-//! Makes the [observations](Observation) about the clients that this node answers.
+//! Detects what may keep a client of this node from booting, and reports it as [observations](Observation).
 //!
 //! A boot file from the site's server competes with a proxy's offer. Broadcast replies show that file, but a server may
 //! send its replies to the client alone. The client's REQUEST still names the server, so the node then asks that server
@@ -51,7 +51,7 @@ pub(super) struct Observer {
 #[derive(Debug)]
 struct Exchange {
     xid: u32,
-    /// Whether the reply of the server that gives the address was seen, or was asked for.
+    /// Whether this node has seen the reply of the server that assigns the address, or has sent that server an INFORM.
     needs_no_inform: bool,
     is_reported: bool,
 }
@@ -90,7 +90,7 @@ impl Core {
         self.observer.waiting.pop_front()
     }
 
-    /// Notes a request that this node answers with `plan`.
+    /// Starts to watch a client that gets a proxy offer, and reports a client that runs U-Boot.
     pub(super) fn observe_request(&mut self, request: &Request, plan: &Plan) {
         if *plan == Plan::ProxyOffer {
             self.observer.watch(request.key(), request.packet.xid);

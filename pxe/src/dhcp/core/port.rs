@@ -1,6 +1,7 @@
 //! Tracks whether the switch port forwards. Until a frame of another host has arrived, unanswered probes prove nothing.
 //!
-//! The first such frame makes the node probe again, and hold requests for the answer:
+//! A *probe* is a DISCOVER by which the node looks for another DHCP server. The first frame of another host makes the node
+//! probe again, and hold the clients' requests while it waits for the answer:
 //!
 //! | before that frame | held | for |
 //! |---|---|---|
@@ -21,7 +22,7 @@ use crate::dhcp::config::Mode;
 use crate::dhcp::find_server::SERVER_TIME;
 use crate::dhcp::time::Time;
 
-/// How long a node probes a silent link, so that it finds a quiet site before the first machine asks.
+/// How long a node probes a silent link, so that it finds the server of a quiet site before the first machine asks.
 const SILENCE_PROBED: Duration = Duration::from_secs(64);
 /// Time between those probes.
 const PROBE_PAUSE: Duration = Duration::from_secs(2);
@@ -137,6 +138,7 @@ impl Core {
         self.site.listening(self.now).max(after_opening)
     }
 
+    /// Returns until when a request is held after the port began to forward, by the table at the top of this file.
     fn held_after_opening(&self, request: &Request) -> Option<Time> {
         let State::Forwards { since } = self.port.state else { return None };
         // No other server gets a request that is addressed to this node.

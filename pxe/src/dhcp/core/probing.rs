@@ -1,4 +1,6 @@
-//! Decides when this node probes for [other servers](super::site), so that the probes do not grow with the fabric.
+//! Decides when this node probes for [other servers](super::site), so that a larger fabric sends no more probes.
+//!
+//! A *probe* is a DISCOVER of the node itself. In mode auto, a node that finds a server *yields*: it stops assigning addresses.
 //!
 //! Each node probes twice at its start, and again when its [port](super::port) begins to forward. Later probes are
 //! *shared*: all nodes of the link take the answer as their own, and a node that receives one postpones its own. If the
@@ -28,7 +30,7 @@ const SECOND_PROBE: Duration = Duration::from_millis(200);
 pub(super) const PROBE_EVERY: Duration = Duration::from_secs(300);
 /// Longest time between two probes on a link with another fabric.
 pub(super) const WATCH_EVERY: Duration = Duration::from_secs(60);
-/// In a check of the site's server, a node that has seen no answer by this time probes for itself within as long again.
+/// In a check of the site's server, a node that has seen no answer sends its own probe after one to two times this delay.
 const CHECK_ALONE: Duration = Duration::from_secs(10);
 /// Each node's regular probe is due up to this much earlier, so that the others receive the first one in time.
 const MAX_JITTER: Duration = Duration::from_secs(30);
@@ -53,7 +55,7 @@ pub(super) enum Purpose {
 #[derive(Debug, Default)]
 pub(super) struct Probing {
     pub(super) purpose: Purpose,
-    /// When the next probe is due that this node sends whatever others do.
+    /// When this node's next unshared probe is due. Probes of other nodes do not postpone it.
     own_at: Option<Time>,
     /// Whether the probe at `own_at` is sent twice.
     repeats: bool,
@@ -142,7 +144,8 @@ impl Core {
         is_due
     }
 
-    /// Schedules a shared probe, because a client named an unknown server. All nodes see that together, so one goes first.
+    /// Schedules a shared probe, because a client named an unknown server.
+    /// All nodes see that client at the same time, so only rank 0 probes at once; the others add a random delay.
     pub(super) fn probe_soon(&mut self) {
         self.probing.suspects_server = true;
         if self.probing.covered.is_some_and(|at| self.now.since(at) < PROBE_AGAIN) {

@@ -1,7 +1,7 @@
-//! Recognises a device that answers ARP for any address, such as a router with proxy ARP. Its answers then block nothing.
+//! Recognises a device that answers ARP for any address, such as a router with proxy ARP, so that its answers are ignored.
 //!
-//! A host may have many addresses, so their number proves nothing. The node asks for [samples](arp::samples) from all over
-//! the subnet instead, and counts the device's answers to those.
+//! An ordinary host may have many addresses, so many answers prove nothing. The node probes [samples](arp::samples) from all
+//! over the subnet instead, and counts for how many of the samples the device answers.
 
 use std::collections::{BTreeMap, BTreeSet, HashSet};
 use std::net::Ipv4Addr;
@@ -18,7 +18,7 @@ use crate::dhcp::time::Time;
 const MAX_DEVICES: usize = 64;
 /// Most addresses remembered of a device until it is recognised. A fast round of the sweep probes 40 in a second.
 const MAX_CLAIMS: usize = 64;
-/// Time until a device is asked for the samples again.
+/// Shortest time until a suspect device makes the node probe the samples again.
 const ASK_AGAIN: Duration = Duration::from_secs(60);
 
 /// A device that has answered for an address without a lease of it.
@@ -105,7 +105,7 @@ impl Core {
         false
     }
 
-    /// Reports the device, and frees the addresses that it has claimed. A real user of one answers the new probe.
+    /// Reports the device, unblocks the addresses that it has claimed, and probes them again to find their real users.
     fn disregard(&mut self, device: ClientKey, claims: &BTreeSet<Ipv4Addr>) {
         self.warn(Holder::Client(device), arp::proxy_warning(device));
         for &address in claims {

@@ -1,6 +1,7 @@
 //! Ties an address to the machine whose firmware or boot loader uses it now.
 //!
-//! Any user can send HTTP requests, but no DHCP. The evidence depends on who assigns the addresses:
+//! Any user of a machine can send HTTP requests, but only firmware and root can send DHCP requests from a privileged port.
+//! So DHCP is the evidence. Which packet counts depends on who assigns the addresses:
 //!
 //! | source of the address | evidence | known to |
 //! |---|---|---|
@@ -86,8 +87,8 @@ impl Core {
 
     /// Returns the clients whose firmware or boot loader has lately got `address`. Mostly that is one, or none.
     ///
-    /// `neighbour` is the MAC address that the ARP table has for `address`. Beside another server, a node that sees no
-    /// DHCP at all takes that neighbour for such a client.
+    /// `neighbour` is the MAC address that the ARP table has for `address`. If this node does not assign the addresses and
+    /// has never seen another computer's DISCOVER, it assumes that the neighbour is such a client.
     #[must_use]
     pub fn pxe_clients_at(
         &self,

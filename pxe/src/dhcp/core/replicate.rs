@@ -1,5 +1,8 @@
 //! Synchronises this node with the others: lease records in both directions, replies seen on the link,
 //! and this node's own address.
+//!
+//! A node *claims* its own address with a lease in the state `Member`. A *rival* is another node that writes such a lease for
+//! this node's MAC address, as a clone does. This node *outbids* a rival by writing its claim again, with a newer version.
 
 use std::collections::BTreeMap;
 use std::net::Ipv4Addr;
@@ -16,10 +19,10 @@ use crate::dhcp::probe;
 use crate::dhcp::table::Merge;
 use crate::dhcp::time::Time;
 
-/// How often this node outbids one other node that claims its MAC address. An earlier key of this machine has left
-/// one claim; a clone answers each with another.
+/// How often this node outbids one rival. An earlier node key of this machine leaves a single claim, but a clone
+/// answers each claim with a new one, which would never end.
 const MAX_OUTBIDS: u32 = 3;
-/// Most such nodes remembered. This node outbids no further one until some have left.
+/// Most rivals remembered. This node outbids no further rival until some have left.
 const MAX_RIVALS: usize = 64;
 
 /// An address that several clients or nodes hold.
@@ -98,7 +101,7 @@ impl Core {
         *claims <= MAX_OUTBIDS
     }
 
-    /// Forgets the rivals that are not live, and claims this node's address again if one of them had the last word.
+    /// Forgets the rivals that are not live. Claims this node's address again if a dead node wrote the latest claim.
     pub(super) fn forget_dead_rivals(&mut self) {
         let mut rivals = std::mem::take(&mut self.rivals);
         rivals.retain(|node, _| self.is_member(*node));

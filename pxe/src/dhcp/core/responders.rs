@@ -1,10 +1,10 @@
-//! Knows the live nodes and their subnets, and so decides in which order they answer a client.
+//! Tracks the live nodes and their subnets, and computes this node's *rank*: its place in the order of answering a client.
 //!
-//! The nodes of the client's subnet come first. Nodes elsewhere see it only if its relay forwards to them. They follow
-//! the first local ones, in an order among those that are known to have answered for this subnet.
+//! The nodes of the client's subnet come first. A node elsewhere sees the client only if it is a *target* of the subnet's
+//! DHCP relay. Targets rank after the first local nodes, and are ordered among the targets known to have answered there.
 //!
-//! A node in [reserve](Standing::Reserve) waits for the targets that answer. Then it takes its turn in the same way among
-//! the nodes that do not, so that several reserves in one subnet share its clients and its pool.
+//! A node in [reserve](Standing::Reserve) answers only for subnets without a serving node. It ranks after the serving targets,
+//! and is ordered in the same way among the nodes that do not serve. So several reserves share a subnet's clients and pool.
 
 use std::collections::{BTreeMap, BTreeSet, HashSet};
 use std::net::Ipv4Addr;
@@ -17,7 +17,7 @@ use crate::dhcp::lease::{Lease, LeaseState};
 use crate::dhcp::rank::{MAX_RANKED, MemberId, Ranking, rank};
 use crate::dhcp::time::Time;
 
-/// Most nodes of a subnet that a relay's target waits for. All of them may be dead, or behind untrusted ports.
+/// Most nodes of a subnet that a relay's target waits for. All of them may be dead, or silenced by DHCP snooping.
 const LOCAL_FIRST: usize = 4;
 /// Most known targets of one subnet's relay. Routers take 8 to 16.
 const MAX_TARGETS: usize = 16;
@@ -103,7 +103,8 @@ impl Core {
         self.responders.leaseless = computers;
     }
 
-    /// Whether a request comes from the system of such a computer, or may do so. Its firmware is served as any other.
+    /// Whether a request may come from the operating system of a computer whose node has configured its own address.
+    /// The firmware of such a computer is served like any other.
     pub(super) fn is_leaseless(&self, request: &Request) -> bool {
         let is_such = self.responders.leaseless.contains(&request.key()) || self.awaits_node_of(request);
         is_such && !request.client.class.boots()
@@ -133,6 +134,7 @@ impl Core {
         self.sort_into_subnets();
     }
 
+    /// Groups the live nodes by subnet, and updates the ranking of each subnet whose nodes have changed.
     pub(super) fn sort_into_subnets(&mut self) {
         let me = Node { id: self.me, address: None, answers: self.standing == Standing::Serving };
         let mut answering = BTreeMap::<Network, Vec<MemberId>>::new();
@@ -192,7 +194,8 @@ impl Core {
         waits_for + known.local.len().min(LOCAL_FIRST) + before.count()
     }
 
-    /// Whether this node is one of the first `count` for a request. It also orders the nodes that share the last rank.
+    /// Whether this node is one of the first `count` nodes for a request.
+    /// All nodes beyond `MAX_RANKED` share the last rank, so their full order is computed here if it matters.
     pub(super) fn is_among_first(&self, request: &Request, count: usize) -> bool {
         let known_rank = self.rank(request);
         if known_rank >= count || known_rank < MAX_RANKED {

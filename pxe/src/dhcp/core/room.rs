@@ -16,7 +16,7 @@ use crate::dhcp::lease::{Holder, Lease, LeaseState};
 pub(super) enum PoolCapacity {
     /// The client may have an available address.
     Spare,
-    /// The machines need all available addresses. The client may only take over that of another client.
+    /// The machines need all available addresses. The client may only take over another client's address.
     Exact,
     /// The machines need more addresses than are available.
     Short,

@@ -1,4 +1,4 @@
-//! Knows the IPv6 routers of the link, and decides which advertisements a machine needs besides.
+//! Tracks the IPv6 routers of the link, and sends a client the router advertisement that it needs if no router does.
 
 use std::collections::BTreeMap;
 use std::net::Ipv6Addr;

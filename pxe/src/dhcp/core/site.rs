@@ -1,10 +1,13 @@
-//! Detects other DHCP servers on this link: mode auto yields to the site's own one, but to no [fabric](super::fabrics).
+//! Detects other DHCP servers on this link. In mode auto, a node that finds the site's own server *yields*: it stops
+//! assigning addresses and becomes a proxy, which serves only boot files. It never yields to a [fabric](super::fabrics).
 //!
 //! A node sends a DISCOVER of its own ([`probe`]). No node of a fabric answers it with an address,
 //! only the site's server does. The node holds the clients' requests while it probes at its start;
 //! [`probing`](super::probing) says when it probes later. A server that ignores unknown clients is detected by the clients
-//! that [choose](super::chosen) it. A node that has yielded stays a proxy: if the site's server fails for an hour, its clients must not be
-//! moved to another network. Only two things end that: a server that answered no probe proves to be a node, or a
+//! that [choose](super::chosen) it.
+//!
+//! A node that has yielded stays a proxy: if the site's server fails for an hour, its clients must not be
+//! moved to another network. Only two things end the yielding: a server that answered no probe proves to be a node, or a
 //! [check](Core::check_site_server) finds the server silent.
 //!
 //! A server that appears where nodes [have leased addresses](super::newcomers) is a *newcomer*. The nodes yield to it
@@ -123,7 +126,7 @@ impl Site {
         }
     }
 
-    /// Returns the number of takeovers after which the server that this node has yielded to was still there.
+    /// Returns the takeover count when the server that this node has yielded to was last seen, else the current count.
     pub(super) fn outlasted_takeovers(&self) -> u64 {
         self.yielded.map_or(self.takeovers, |yielded| yielded.takeovers)
     }
@@ -158,7 +161,7 @@ impl Site {
         !self.others.is_empty()
     }
 
-    /// Forgets which clients have chosen the other servers: those may be nodes of a fabric that has just appeared.
+    /// Forgets which clients have chosen the other servers, which may be nodes of a fabric that has just appeared.
     pub(super) fn forget_clients(&mut self) {
         for other in self.others.values_mut() {
             other.first = None;
@@ -287,7 +290,7 @@ impl Core {
         true
     }
 
-    /// Tells the sender of a `probe` of the server that this node has yielded to, unless that is being checked.
+    /// Answers a `probe` with a notice that names the server this node has yielded to. Sends none during a check.
     fn remind(&mut self, probe: &Packet) {
         let Some(offer) = self.site_offer().filter(|_| self.site.check_ends().is_none()) else { return };
         let link = self.settings.subnets.first();
@@ -352,7 +355,7 @@ impl Core {
         }
     }
 
-    /// Notes that the nodes gave the addresses before `server` appeared. Returns whether that is news.
+    /// Notes that the nodes gave the addresses before `server` appeared. Returns whether this changed the state.
     fn mark_newcomer(&mut self, server: Ipv4Addr) -> bool {
         match &mut self.site.yielded {
             Some(yielded) if yielded.server == server && !yielded.is_newcomer => {
@@ -443,7 +446,7 @@ impl Core {
         self.site.rival.take_if(|(rival, _)| *rival == server);
     }
 
-    /// Becomes a proxy, or stays one.
+    /// Becomes a proxy, or stays one and ends any check. `is_certain` means that `server` has offered an address to a probe.
     fn yield_to(&mut self, server: Ipv4Addr, is_certain: bool) {
         let takeovers = self.site.takeovers;
         if let Some(old) = self.site.yielded {

@@ -18,7 +18,8 @@ use crate::ra::{self, Advertisement, Purpose, Router, Solicitation};
 const BOOT_WINDOW: Duration = Duration::from_secs(180);
 /// Most booting clients remembered. The oldest are forgotten first; they wait 13 s longer.
 const MAX_BOOTING: usize = 4096;
-/// Solicitations that are left to a router, which may be dead. iPXE sends five within 2 s, and then gives up.
+/// Number of solicitations left to the router before a node answers, in case the router is dead.
+/// iPXE sends five within 2 s, and then gives up.
 const ROUTER_TURNS: usize = 4;
 /// Longest time between two solicitations of one attempt.
 const ONE_ATTEMPT: Duration = Duration::from_secs(2);
@@ -116,6 +117,7 @@ impl Core {
         earlier >= if boot.uses_ipv6 && has_good_router { turns.max(ROUTER_TURNS) } else { turns }
     }
 
+    /// Returns how many solicitations of a client this node leaves to other nodes before it answers.
     fn turns_before(&self, key: &ClientKey) -> usize {
         let lease = self.table.get(&Holder::Client(*key)).filter(|lease| lease.is_live(self.now));
         let author =

@@ -1,4 +1,6 @@
-//! Requests that wait for this node's turn, and replies of other servers seen on the link.
+//! Queues the requests that wait for this node's turn, and remembers the replies of other servers on the link.
+//!
+//! A node that is not the first responder of a client *stands by*: it waits, and answers only if it has seen no reply by then.
 
 use std::collections::{BTreeSet, HashMap};
 use std::net::Ipv4Addr;

@@ -1,6 +1,7 @@
 //! Decides whether this node answers at all: an unhealthy node leaves the clients to healthy ones.
 //!
-//! In every standing the node merges leases, claims its own address and looks for other servers.
+//! A node's *standing* is serving, reserve or silent. In each of them the node merges leases, claims its own address and
+//! looks for other servers.
 
 use super::{Core, Request};
 use crate::dhcp::config::ServedSubnet;

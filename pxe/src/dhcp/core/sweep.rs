@@ -1,8 +1,11 @@
 //! Finds addresses of the pool that unknown hosts use, by ARP probes in the background.
 //!
-//! Each address is probed by one node, the leader of its bucket. A node that is alone on its link makes a fast round at its start.
-//! One that joins others gets their findings, so a boot causes no sweep. Slow rounds follow, often enough to renew a block
-//! before it expires. In a large pool each round covers the blocked addresses and a part of the others.
+//! Such an address gets a *block*: a temporary lease that keeps it from being offered. The pool is divided into *buckets*, and
+//! only the first-ranked node of a bucket, its *leader*, probes the bucket's addresses. A *round* is one pass over the pool.
+//!
+//! A node that is alone on its link makes a fast round at its start. A node that joins others receives their blocks, so a boot
+//! causes no sweep. Slow rounds follow, often enough to renew a block before it expires. In a large pool each round covers
+//! the blocked addresses and a part of the remaining ones.
 //!
 //! An offered address is also probed if the latest round may have missed it.
 //! If an answer comes after the offer, the client is refused and starts again. Some firmware gives up then, so
@@ -186,9 +189,10 @@ impl Core {
         }
     }
 
-    /// Probes a doubtful address before firmware is offered it, or the link for the site's server, and returns `None`: the
-    /// request comes again after the answer.
-    /// Otherwise the offer may go out, and the result says whether it is that of a standby.
+    /// Decides whether an offer may go out at once, or must wait for a probe.
+    ///
+    /// Returns `None` if it waits for an ARP probe of a doubtful address, or for a DHCP probe for the site's server. The request
+    /// is then queued and decided again. Otherwise returns whether this node makes the offer as a standby.
     pub(super) fn clear_offer(
         &mut self,
         request: &Request,
@@ -255,7 +259,7 @@ impl Core {
         self.table.get(&Holder::Client(key)).is_some_and(|lease| lease.address == address)
     }
 
-    /// Like [`Self::address_taken`], for a packet that `by` has sent from `address` without being asked.
+    /// Like [`Self::address_taken`], but without the proxy ARP check: for a packet that `by` sent from `address` unprompted.
     pub(in crate::dhcp) fn address_in_use(&mut self, now: Time, address: Ipv4Addr, by: Option<ClientKey>) {
         self.advance(now);
         self.note_defence(address, by);
@@ -267,7 +271,8 @@ impl Core {
             return;
         }
         let owner = self.owner(self.now, address, None).and_then(|holder| self.table.get(&holder)).copied();
-        // A confirmed client may have lost its record, as to a clone of its node. Each ARP packet would write a new one.
+        // A confirmed client may have lost its record, for example to a clone of its node. An existing block then counts
+        // as the owner; otherwise each ARP packet would write a new block.
         let blocked = self.table.get(&Holder::Foreign(address)).filter(|lease| lease.is_live(self.now));
         let owner = owner.or(blocked.copied());
         if self.sweep.unknown_hosts.get(&address) != by.as_ref() {
@@ -303,8 +308,8 @@ impl Core {
 
     /// Removes the block of an address that a client or node holds.
     ///
-    /// A node takes a host for unknown if it sees the host's ARP packet before the record of its lease, as a node does
-    /// that has just started. That block would cost the holder its address at its next DISCOVER.
+    /// A node blocks an address by mistake if it sees the holder's ARP packet before the record of the lease, as happens
+    /// just after its start. That block would cost the holder its address at its next DISCOVER.
     pub(super) fn remove_mistaken_block(&mut self, address: Ipv4Addr) {
         let Some(block) = self.table.get(&Holder::Foreign(address)) else { return };
         // After a DECLINE the server ends its lease and blocks the address. Those records may arrive in any order.

@@ -1,10 +1,10 @@
 //! Gives a client an address that another host had, once that host has stayed silent at ARP probes.
 //!
-//! That frees a reserved address, as when a machine is replaced or boots from its other NIC: the lease of the earlier
-//! holder may last for hours. Behind a relay the node cannot ask. There it ends the lease only of a node that has left, or
-//! of the same machine.
+//! The probes for one address are a *check*. A check frees a reserved address, as when a machine is replaced or boots from
+//! its other NIC: the lease of the earlier holder may last for hours. ARP does not reach a subnet behind a relay. There the
+//! node ends the lease only of a node that has left, or of the same machine.
 //!
-//! It also frees an address of a full pool that [may be in use](super::choose::Choice::may_be_in_use).
+//! A check also frees an address of a full pool that [may be in use](super::choose::Choice::may_be_in_use).
 
 use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::net::Ipv4Addr;
@@ -44,7 +44,7 @@ struct Check {
 pub(super) struct Takeovers {
     /// The checks of the last second.
     checks: BTreeMap<Ipv4Addr, Check>,
-    /// For each reserved address, the NIC that has last begun to get it, and when.
+    /// For each reserved address, the NIC that last sent a DISCOVER for it, and when.
     starters: HashMap<Ipv4Addr, (ClientKey, Time)>,
 }
 
@@ -56,7 +56,7 @@ impl Takeovers {
             .is_some_and(|check| check.is_answered && now.since(check.last_probe) < LIFETIME)
     }
 
-    /// Whether this node has asked for an address.
+    /// Whether this node has an ARP check of an address.
     pub(super) fn has(&self, address: Ipv4Addr) -> bool {
         self.checks.contains_key(&address)
     }
@@ -78,7 +78,7 @@ impl Takeovers {
 }
 
 impl Core {
-    /// Notes that a client begins to get its reserved address, from whichever node.
+    /// Records the DISCOVER of a client that has a reserved address, whichever node answers it.
     pub(super) fn note_starter(&mut self, request: &Request) {
         if let Some(address) = self.reserved_for(request)
             && !self.takeovers.is_starting_elsewhere(self.now, address, request.key())
@@ -154,7 +154,7 @@ impl Core {
         None
     }
 
-    /// Notes that `by` uses an address. If that is reserved, it reports why its client does not get it.
+    /// Marks the check of an address as answered by the host `by`. Reports that host if the address is reserved.
     pub(super) fn note_defence(&mut self, address: Ipv4Addr, by: Option<ClientKey>) {
         let Some(check) = self.takeovers.checks.get_mut(&address) else { return };
         let Some(by) = by.filter(|by| *by != check.client && !check.is_answered) else { return };

@@ -1,4 +1,4 @@
-//! Tells the core when the link goes and returns, and about the first frames after that.
+//! Reports link changes and the first frames after link-up to the core, which infers whether the switch port forwards.
 
 use std::future::pending;
 use std::io;
@@ -34,7 +34,7 @@ pub(super) struct PortWatch {
     interface: Interface,
     changes: LinkChanges,
     is_up: bool,
-    /// Open only while the core waits for a frame, because the kernel shows it every packet.
+    /// Open only while the core waits for a frame, because the kernel runs every packet through this socket's filter.
     frames: Option<PacketSocket>,
 }
 

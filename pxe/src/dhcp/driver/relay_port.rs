@@ -1,7 +1,7 @@
 //! Port 547, at which DHCPv6 relays reach a node.
 //!
-//! The port is not handed over: clients repeat a request within seconds. A predecessor may still hold it for a moment,
-//! and another program for longer, so the node keeps trying.
+//! A handover to a new process does not pass this socket on: clients repeat a request within seconds. The old process may
+//! still hold the port for a moment, and another program for longer, so the node retries the bind with a backoff.
 
 use std::io;
 use std::net::{Ipv6Addr, SocketAddr};

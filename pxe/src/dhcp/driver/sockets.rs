@@ -100,7 +100,7 @@ pub(in crate::dhcp) struct Endpoints {
     pub(in crate::dhcp) replies: Option<PacketSocket>,
     /// Router solicitations.
     pub(super) solicitations: Option<PacketSocket>,
-    /// Keeps this node in the group of those solicitations.
+    /// Keeps this node in the all-routers multicast group, to which router solicitations go.
     _all_routers: Option<Socket>,
     /// ARP packets, which show the addresses in use.
     pub(super) arp: Option<PacketSocket>,
@@ -166,7 +166,7 @@ impl Endpoints {
         Ok(())
     }
 
-    /// Reads a request to port 4011 or 67 from any NIC; `WouldBlock` if there is none.
+    /// Reads a request from any NIC: to port 4011 if `boot`, else to port 67. `WouldBlock` if there is none.
     /// The other NICs come first: a flood of broadcasts does not reach them.
     pub(super) fn try_receive(&self, boot: bool, buffer: &mut [u8]) -> io::Result<(usize, Arrival)> {
         let endpoint = if boot { &self.boot } else { &self.server };

@@ -126,8 +126,10 @@ impl Task {
         Time::from_start(self.start.elapsed())
     }
 
-    /// Answers requests one by one. While sending, the thread may be descheduled for longer than a standby waits, so
-    /// the replies of other servers are read again before each decision.
+    /// Answers the requests to port 4011 if `boot`, else those to port 67, one by one.
+    ///
+    /// While it sends, the thread may be descheduled for so long that another node answers in its place. So the replies of
+    /// other servers are read again before each decision.
     fn read_server(&mut self, boot: bool) {
         let mut budget = REPLY_BACKLOG;
         for _ in 0..READS_PER_WAKE {

@@ -1,7 +1,7 @@
 //! Encodes the messages of a client (RFC 2131 §4.3.6, table 5).
 //!
-//! It asks as an operating system does. A node would take a request with the options of PXE for a reboot, and so for
-//! the failure of a new version.
+//! The client sends no PXE boot options, like an operating system. A node would interpret a PXE request as a reboot of the
+//! machine, and so as the failure of a new version.
 
 use std::net::Ipv4Addr;
 

@@ -1,7 +1,8 @@
 //! Sends and receives the packets of a [client](super::Client) whose machine is running.
 //!
-//! It uses a packet socket. So a firewall drops no reply, a request can come from 0.0.0.0 although the interface has an
-//! address, and the node's own server never receives it: a switch learns a binding only from an answer that passes it.
+//! Broadcasts and replies use a packet socket, for three reasons. A firewall drops no reply. A request can come from 0.0.0.0
+//! although the interface has an address. And the node's own server never receives the request, which matters because a
+//! switch with DHCP snooping learns a binding only from a reply that passes through the switch.
 
 use std::io;
 use std::net::{Ipv4Addr, SocketAddr};

@@ -1,4 +1,6 @@
-//! Reads what a server grants. Anybody can send a reply, so each value is checked and bounded.
+//! Parses the *terms* of an OFFER or ACK (address, routes, name servers and so on) and the times of its lease.
+//!
+//! Anybody can send a reply, so each value is checked and bounded.
 
 use std::net::Ipv4Addr;
 use std::time::Duration;
@@ -171,7 +173,7 @@ fn is_host(address: Ipv4Addr) -> bool {
     !matches!(address.octets(), [0 | 127 | 224.., ..])
 }
 
-/// Whether `address` is the first or the last one of the network of `own`. Those of 31 or 32 bits have none (RFC 3021).
+/// Whether `address` is the network or broadcast address of `own`'s network. A /31 or /32 has neither (RFC 3021).
 fn is_edge(address: Ipv4Addr, own: Ipv4Addr, prefix: u8) -> bool {
     let first = own.to_bits() & mask_of(prefix);
     prefix < 31 && [first, first | !mask_of(prefix)].contains(&address.to_bits())
@@ -207,7 +209,7 @@ fn text(reply: &Packet, code: OptionCode) -> Option<&str> {
 
 /// Returns the routes of a client at `own`, whose netmask has `prefix` bits.
 ///
-/// Those in the option `classless` replace the router (RFC 3442). Without them the first of the `routers` is the default route.
+/// Routes in the option `classless` replace the router (RFC 3442). Without them the first of the `routers` is the default route.
 #[must_use]
 pub fn routes(own: Ipv4Addr, prefix: u8, routers: &[Ipv4Addr], classless: Option<&[u8]>) -> Vec<Route> {
     let mut routes = classless.and_then(|option| classless_routes(option, own)).unwrap_or_default();
