@@ -1,6 +1,6 @@
-//! The ids of an image's users and groups, which data on disks depend on.
+//! Reads and compares the uids and gids of an image, and keeps them stable across versions. Data on disks depend on them.
 //!
-//! Packages get their ids in the order of their installation, so one more package shifts those of the others.
+//! Packages get their ids in the order of their installation, so one more package shifts the ids of later packages.
 
 use std::collections::{BTreeMap, BTreeSet, HashSet};
 use std::fmt;
@@ -129,7 +129,7 @@ impl PackedRoot {
     }
 }
 
-/// Describes the `owners` that get another id, or that go and leave their id to another name.
+/// Describes the `owners` whose id changes in `later`, or that are removed and whose id is reused.
 fn lost_ids(kind: &'static str, owners: &BTreeSet<u32>, earlier: &Ids, later: &Ids) -> Vec<String> {
     let mut own = earlier.clone();
     own.retain(|_, id| owners.contains(id));
@@ -203,7 +203,8 @@ fn changed(changes: &BTreeMap<u32, u32>, id: u32) -> u32 {
     changes.get(&id).copied().unwrap_or(id)
 }
 
-/// Returns the new id for each one of `own`. A new name gets none that an `earlier` name had.
+/// Maps ids of `own` to new ids, so that each name gets its `earlier` id. Only `DYNAMIC` ids change.
+/// A new name does not get an id that an `earlier` name had.
 fn renumber(own: &Ids, earlier: &Ids) -> BTreeMap<u32, u32> {
     let range_of = |id: &u32| DYNAMIC.into_iter().find(|range| range.contains(id));
     let mut changes = BTreeMap::new();
@@ -222,7 +223,7 @@ fn renumber(own: &Ids, earlier: &Ids) -> BTreeMap<u32, u32> {
     let mut used = &taken | &others;
     for id in others.intersection(&taken) {
         let Some(range) = range_of(id) else { continue };
-        // The nearest one: some tools count upwards, and others downwards.
+        // Picks a free id near the old one: some tools allocate ids upwards, and others downwards.
         let candidates = (*id..range.end).chain((range.start..*id).rev()).chain(range.end..u32::MAX);
         if let Some(free) = candidates.into_iter().find(|id| !used.contains(id)) {
             used.insert(free);

@@ -62,7 +62,7 @@ pub(crate) fn choose_packed(
     conditions.choose(wanted).map_err(anyhow::Error::msg)
 }
 
-/// Reads the features of the kernel from its `first_stage`; `None` if an older version has built that.
+/// Reads the kernel's features from `first_stage`. Returns `None` if an older bootfabric built it and recorded none.
 pub(crate) fn features(first_stage: &Path) -> anyhow::Result<Option<Features>> {
     let read = || -> anyhow::Result<_> {
         let bytes = first_stage::read_file(first_stage, kernel_features::FILE.trim_start_matches('/'))?;

@@ -81,7 +81,7 @@ pub struct BuildRequest {
 /// A new image.
 #[derive(Debug, Clone, Serialize)]
 pub struct Built {
-    /// The release, not yet signed.
+    /// The description of the new version (its blobs and kernel arguments), not yet signed.
     pub release: Release,
     /// The parts of the first stage, before compression.
     pub first_stage: Vec<Part>,
@@ -144,7 +144,7 @@ pub fn check_program(path: &Path, arch: Arch) -> anyhow::Result<()> {
 }
 
 /// Checks the kernel of `request`, unless it comes from the root: its modules, and that it allows the root mode `wanted`.
-/// [`build_with`] checks the same, so this is for roots that take long to make.
+/// [`build_with`] repeats these checks. Call this to fail early, before making a root that takes long.
 ///
 /// # Errors
 /// If no root could boot with it.
@@ -213,7 +213,7 @@ pub fn build_with(
     assemble(request, inputs, wanted, shim, place, progress)
 }
 
-/// The parts of a version. A build reads them from files. An update of the root takes the others from the earlier version.
+/// The parts of a version. A build reads them from files. An update of the root reuses the earlier version's other parts.
 pub(crate) struct BuildInputs {
     pub(crate) arch: Arch,
     pub(crate) root: Root,
@@ -331,7 +331,7 @@ pub(crate) fn assemble(
     })
 }
 
-/// Gives `root` the ids of an earlier version, if `place` names one. Returns a note if that changes any.
+/// Gives `root` the uids and gids of an earlier version, if `place` names one. Returns a note if any id changes.
 fn keep_ids(root: &mut Root, place: &BuildStore) -> anyhow::Result<Option<String>> {
     let Some((version, earlier)) = &place.ids_from else { return Ok(None) };
     let shifts: Vec<String> = root.keep_ids(earlier)?.iter().map(ToString::to_string).collect();
@@ -413,6 +413,7 @@ struct Blobs {
     loaders: Vec<Loader>,
 }
 
+/// Creates the `Release`. `unpacked` is the kernel argument that states the size of the unpacked root.
 fn release(
     request: &BuildRequest,
     arch: Arch,

@@ -32,7 +32,7 @@ pub struct BuildStore {
     pub(crate) target: PathBuf,
     /// Whether the fabric has Secure Boot.
     pub(crate) secure_boot: bool,
-    /// The version whose users and groups a new root takes its ids from, and those accounts.
+    /// The name and the accounts of the earlier version whose uids and gids a new root must reuse.
     pub ids_from: Option<(String, Accounts)>,
     /// The directory of `store`.
     _directory: WorkDir,
@@ -84,7 +84,7 @@ impl BuildStore {
         self.store.adopt_file(path, &|done| progress.advance(u64::saturating_sub(done, before.replace(done))))
     }
 
-    /// Returns its directory.
+    /// Returns the directory of this build's store.
     #[must_use]
     pub fn path(&self) -> &Path {
         self.store.path()
@@ -98,7 +98,7 @@ impl BuildStore {
         self.store.scratch()
     }
 
-    /// Creates such a directory for a root, which may have passwords and setuid programs.
+    /// Creates a temporary directory with mode 0700. Use it for a root, which may contain passwords and setuid programs.
     ///
     /// # Errors
     /// If that fails.

@@ -46,6 +46,7 @@ pub(crate) fn closure(tool: &Path, arch: Arch) -> anyhow::Result<Vec<PathBuf>> {
     Ok(files)
 }
 
+/// Returns the direct dependencies of the ELF file at `path`: its dynamic loader and its libraries.
 fn direct(path: &Path, arch: Arch) -> anyhow::Result<Vec<PathBuf>> {
     let file = std::fs::read(path).with_context(|| format!("cannot read `{}`", path.display()))?;
     cross::check_elf(path, "a program", &file, arch)?;
@@ -98,7 +99,7 @@ fn lexical(path: &Path) -> PathBuf {
     out
 }
 
-/// Whether `path` is a library for `arch`: the dynamic loader skips those of other machines.
+/// Whether `path` is a library for `arch`. The dynamic loader skips libraries of other architectures.
 fn is_library(path: &Path, arch: Arch) -> bool {
     let mut head = [0; elf::MACHINE_HEAD];
     let read = std::fs::File::open(path).and_then(|mut file| file.read_exact(&mut head));

@@ -91,7 +91,7 @@ impl Archive {
         self.content_below("")
     }
 
-    /// Returns the same for the entries whose names begin with `prefix`.
+    /// Returns the number and total size of the non-directory entries whose names begin with `prefix`.
     pub(crate) fn content_below(&self, prefix: &str) -> (usize, u64) {
         let nodes = self.nodes.iter().filter(|(name, node)| name.starts_with(prefix) && !node.is_directory());
         nodes.fold((0, 0), |(files, bytes), (_, node)| (files + 1, bytes + node.content.len() as u64))
@@ -151,7 +151,7 @@ impl Archive {
         Ok(())
     }
 
-    /// Writes the archive in segments of whole entries. One ends where the `group` of the names changes, or when it has
+    /// Writes the archive in segments of whole entries. A segment ends where the `group` of the names changes, or when it has
     /// `enough` bytes. The bytes of a segment depend only on its own entries.
     pub(crate) fn segments<G: PartialEq>(
         &self,
@@ -165,7 +165,7 @@ impl Archive {
         for (name, node) in &self.nodes {
             if last.replace(name).is_some_and(|last| group(last) != group(name)) || out.len() >= enough {
                 segments.push(std::mem::take(&mut out));
-                // Only the inode numbers of hard links matter.
+                // Inode numbers may repeat across segments: they matter only for hard links.
                 inode = 0;
             }
             inode += 1;

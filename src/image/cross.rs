@@ -13,7 +13,7 @@ use object::elf::{EM_AARCH64, EM_X86_64, Machine};
 /// The command that lets a computer run programs of another architecture.
 pub const INSTALL_EMULATOR: &str = "sudo apt-get install qemu-user-static arch-test";
 
-/// Returns the value that ELF files have for `arch`.
+/// Returns the `e_machine` value of ELF files for `arch`.
 pub(crate) fn machine(arch: Arch) -> Machine {
     match arch {
         Arch::X86_64 => EM_X86_64,

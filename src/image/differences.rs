@@ -54,7 +54,7 @@ impl Names {
         names
     }
 
-    /// Describes them, with at `most` so many names of each kind. Returns `None` if nothing differs.
+    /// Lists up to `most` names of each kind of change. Returns `None` if nothing differs.
     fn describe(&self, most: usize) -> Option<String> {
         let mut parts = Vec::new();
         for (what, names) in [("added", &self.added), ("removed", &self.removed), ("changed", &self.changed)]
@@ -173,7 +173,7 @@ impl Differences {
         Ok(())
     }
 
-    /// Describes them in lines for a terminal, with at `most` so many names of each kind.
+    /// Describes the differences in lines for a terminal, with up to `most` names of each kind.
     #[must_use]
     pub fn lines(&self, most: usize) -> Vec<String> {
         let mut lines = Vec::new();

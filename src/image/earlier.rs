@@ -89,7 +89,7 @@ impl<'a> Earlier<'a> {
         self.files.contains(&format!("{}/{EFI}", LOADER.trim_start_matches('/')))
     }
 
-    /// Returns the options of its build. If that has not recorded them, they follow from what the version contains.
+    /// Returns the version's build options. Infers them from the version's content if the build did not record them.
     pub(crate) fn options(&self) -> RecordedOptions {
         if let Some(recorded) = &self.facts.options {
             return recorded.clone();
@@ -129,14 +129,15 @@ impl<'a> Earlier<'a> {
         }
     }
 
-    /// Returns what the next version wants for a root mode: that of this one, unless the build has chosen it.
+    /// Returns the root mode to request for the next version.
+    /// Keeps this version's mode, unless it is `Overlay` or a fallback that the build chose by itself.
     pub(crate) fn wanted_mode(&self, options: &RecordedOptions) -> WantedMode {
         let mode = self.release.root_mode;
         let was_chosen = mode == RootMode::Overlay || options.fallback_mode == Some(mode.to_string());
         if was_chosen { WantedMode::Any } else { WantedMode::Kept(mode) }
     }
 
-    /// Reads the names in its root.
+    /// Opens the version's root to look up file names, without extracting any file.
     pub(crate) fn root(&self) -> anyhow::Result<Excerpt> {
         let root = Stored::find(self.store, self.release.root)
             .context("the image's root is missing in the store")?;
@@ -144,7 +145,7 @@ impl<'a> Earlier<'a> {
         Excerpt::open(&root.path, Path::new("")).context("cannot read the image's root")
     }
 
-    /// Returns what its first stage has beside the parts of kernel and root.
+    /// Returns the files of the version's first stage that come from neither the kernel nor the root.
     pub(crate) fn base(&self) -> Base {
         Base::of(&self.files, &self.facts.parts)
     }
@@ -158,7 +159,7 @@ impl<'a> Earlier<'a> {
         Ok(loaders)
     }
 
-    /// Returns the source of its firmware. The files that came from the operator's directory go to `directory`.
+    /// Returns the source of the version's firmware. Extracts the files that the operator supplied into `directory`.
     pub(crate) fn firmware(
         &self,
         options: &RecordedOptions,
@@ -186,7 +187,8 @@ impl<'a> Earlier<'a> {
         Ok(FirmwareSource::Directory(directory.to_owned()))
     }
 
-    /// Returns its kernel for the changed `root`. If that lacks the modules, those of the first stage go to `directory`.
+    /// Returns the version's kernel, for use with the changed `root`.
+    /// If `root` lacks the kernel's modules, extracts the modules of the first stage into `directory`.
     pub(crate) fn kernel(
         &self,
         options: &RecordedOptions,

@@ -53,7 +53,7 @@ const ENDINGS: [(&str, Compressor); 6] = [
 ];
 
 /// Writes the root of `release` to the tar `out`, compressed according to its suffix, with owners, permissions, times,
-/// attributes, devices and hard links. A root that has only the modules of its kernel also gets that. Returns its size.
+/// attributes, devices and hard links. Adds the kernel if the root has only its modules. Returns the size of `out`.
 ///
 /// # Errors
 /// If the root is incomplete or damaged, or `out` exists or cannot be written. No new file is left then.
@@ -102,7 +102,7 @@ pub fn export_root(
     target.finish()
 }
 
-/// Returns the member of a tar with the kernel of `release`. Empty unless its `root` has the modules and lacks the kernel.
+/// Returns a tar entry that holds the kernel of `release`. Empty unless `root` has the modules and lacks the kernel.
 fn missing_kernel(
     store: &Store,
     release: &Release,
@@ -148,7 +148,7 @@ pub fn export_blob(
     target.finish()
 }
 
-/// Copies `blob` to `copy` for `target` and verifies its hash. Returns the file of the blob.
+/// Copies `blob` to `copy` and verifies its hash. Returns the blob's path in the store. Write errors name `target`.
 fn copy_verified(
     store: &Store,
     blob: &BlobRef,
@@ -197,7 +197,7 @@ impl Target {
         let is_device = |metadata: std::fs::Metadata| {
             metadata.file_type().is_block_device() || metadata.file_type().is_char_device()
         };
-        // The name of an absent disk would become a file in memory.
+        // Also refuses new names in /dev: the name of an absent disk would become a regular file in RAM.
         ensure!(
             !path.metadata().is_ok_and(is_device)
                 && !directory.canonicalize().is_ok_and(|resolved| resolved == Path::new("/dev")),

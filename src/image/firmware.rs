@@ -111,7 +111,7 @@ pub(crate) fn directories(version: &str) -> Vec<String> {
     all
 }
 
-/// Returns the paths at which that kernel looks for the file `name`. It tries all directories before the next suffix.
+/// Returns the paths at which kernel `version` looks for the file `name`. It tries all directories before the next suffix.
 pub(crate) fn candidates(name: &str, version: &str) -> Vec<String> {
     let mut all = Vec::new();
     for ending in ENDINGS {
@@ -129,7 +129,7 @@ pub(crate) fn locate(place: &Path, name: &str, version: &str) -> Option<PathBuf>
 pub(crate) fn unpacked(path: &Path) -> anyhow::Result<Vec<u8>> {
     // The kernel does not unpack gzip: such a file is what the driver asks for.
     let suffix = path.extension().filter(|suffix| *suffix != "gz");
-    // One byte more than fits shows that it is too large.
+    // Reads one byte beyond the limit, so that the caller can detect a file that is too large.
     let read = archive::read(path, suffix, MAX_FIRMWARE + 1);
     read.with_context(|| format!("cannot read the firmware file `{}`", path.display()))
 }

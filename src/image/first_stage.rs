@@ -61,7 +61,7 @@ pub(crate) const MODULES: &str = "lib/modules/";
 pub(crate) const FIRMWARE: &str = "lib/firmware/";
 /// The names of the modules that are always loaded.
 const ALWAYS_LOADED: &str = "etc/bootfabric/modules";
-/// Exists in each first stage. 0.6.0 signs none without it for Secure Boot.
+/// A marker file in every first stage. bootfabric 0.6.0 signs a first stage for Secure Boot only if it has this file.
 const SEALABLE: &str = "etc/bootfabric/sealable";
 /// The [edition](model::version::EDITION) of the program.
 const EDITION_FILE: &str = "etc/bootfabric/edition";
@@ -101,7 +101,7 @@ pub(crate) struct FirstStage {
 pub(crate) struct Uncompressed {
     /// The archive of microcode, which stays uncompressed.
     microcode: Vec<u8>,
-    /// The other archive, in the pieces that are compressed by themselves.
+    /// The main archive, cut into segments that are compressed separately.
     segments: Vec<Vec<u8>>,
     compressor: Compressor,
     parts: Vec<Part>,
@@ -183,7 +183,7 @@ fn refuse_secrets(archive: &Archive, request: &Request<'_>) -> anyhow::Result<()
 }
 
 impl Uncompressed {
-    /// Compresses those of its segments that none of the `known` versions has.
+    /// Compresses the first stage. Copies the segments that one of the `known` versions has already compressed.
     pub(crate) fn compress(self, known: &Versions) -> anyhow::Result<FirstStage> {
         let Self { microcode, segments, compressor, parts, absent, firmware } = self;
         let mut notes = Vec::new();

@@ -1,4 +1,7 @@
-//! Makes a [foreign image](model::foreign) from an operator's files. Everything is checked before anything is copied.
+//! Makes a [foreign image](model::foreign) (a third-party image, such as an installer) from an operator's files.
+//! Everything is checked before anything is copied.
+//!
+//! The result is an ordinary `Release`: its root blob holds all files, and its first stage blob holds their `Manifest`.
 
 mod arguments;
 mod files;
@@ -130,8 +133,9 @@ fn shortened(mut warnings: Vec<String>) -> Vec<String> {
     warnings
 }
 
-/// Returns the script that a node which knows no foreign images serves as the kernel.
-/// It fails at such a node, and that node's boot script goes on to the next one.
+/// Returns the iPXE script that is stored as the kernel, for nodes too old to support foreign images.
+///
+/// Such a node serves the script as a kernel. The script fails there, and the node's boot script tries the next node.
 /// The URL has no MAC address, because iPXE takes a relative URL with a colon for an absolute one.
 fn forwarder() -> String {
     format!(
@@ -141,7 +145,8 @@ fn forwarder() -> String {
 }
 
 impl Request {
-    /// Returns a warning for each of the further `scripts` that names a missing file. A boot may never reach it.
+    /// Returns a warning for each of `scripts`, except the start script, that names a missing file.
+    /// This is no error, because a boot may never run that script.
     fn missing_of_scripts(&self, scripts: &[Text], listing: &Manifest) -> Vec<String> {
         let mut warnings = Vec::new();
         let first = self.script.as_ref().and_then(|path| path.canonicalize().ok());
@@ -162,7 +167,7 @@ impl Request {
         warnings
     }
 
-    /// Reads the loaders. An EFI program that is a shim is one too, because firmware under Secure Boot refuses iPXE.
+    /// Reads the loaders. If the EFI program is a shim, adds it as a loader, because firmware under Secure Boot refuses iPXE.
     fn loaders(&self, files: &Files, warnings: &mut Vec<String>) -> anyhow::Result<Vec<(String, Vec<u8>)>> {
         let mut loaders = loaders::read(&self.loaders, self.arch, &std::env::current_exe()?)?;
         if self.script.is_some() {

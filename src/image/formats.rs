@@ -5,13 +5,13 @@ use std::path::Path;
 
 use linux::archive::Unpacked;
 
-/// Bytes that tell all formats apart. The mark of an ISO file comes last.
+/// How many bytes of a file are needed to recognise all formats. The magic number of an ISO file has the highest offset.
 pub(crate) const HEAD: u64 = 0x8006;
 
 const DISK: &str = "take its root out with `guestfish --ro -a FILE -i tar-out / root.tar xattrs:true selinux:true numericowner:true`, \
     and give that to `bootfabric image build`";
 
-/// A format: the offset of its mark, the mark, its name, and what to do.
+/// A format: the offset of its magic number ("mark"), the magic number, the format's name, and the advice for the operator.
 type Format = (usize, &'static [u8], &'static str, &'static str);
 
 /// Formats that nothing here can use as they are.
@@ -76,7 +76,8 @@ pub(crate) fn refuse_container(path: &Path, head: &[u8]) -> anyhow::Result<()> {
     refuse(&CONTAINERS, path, head)
 }
 
-/// Names the format of a file that has failed as the tar of a root. It may be compressed.
+/// Returns an error that names the real format of a file that could not be read as the tar of a root.
+/// Returns `Ok` for a tar or an unknown format. The file may be compressed.
 pub(crate) fn refuse_as_root(path: &Path) -> anyhow::Result<()> {
     let mut head = Vec::new();
     if let Some(Ok(file)) = path.is_file().then(|| Unpacked::open(path)) {

@@ -30,7 +30,7 @@ fn contains(file: &[u8], text: &[u8]) -> bool {
     memchr::memmem::find(file, text).is_some()
 }
 
-/// Refuses a secret in a `file` that everybody can download. Returns a warning about one that stays.
+/// Refuses a secret in a `file` that everybody can download. Returns a warning if the secret is tolerated.
 ///
 /// With `allows_secrets`, only the keys and backups of a fabric are refused. Programs and their archives have private
 /// keys for their self-tests, so these always get only a warning.
@@ -50,12 +50,12 @@ pub(crate) fn check_secrets(
     Ok(Some(format!("{finding} can read it")))
 }
 
-/// Refuses a secret in the kernel command `line`. Returns a warning for each one that stays.
+/// Refuses a secret in the kernel command `line`. Returns a warning for each tolerated secret.
 ///
-/// A secret stays with `allows_secrets`, or if the line `published` of an earlier version has it already.
+/// A secret is tolerated with `allows_secrets`, or if the line `published` of an earlier version has it already.
 ///
 /// # Errors
-/// The first other one. The message has only its name.
+/// If a secret is not tolerated. The message names the first such secret, without its value.
 pub fn check_arguments(line: &str, published: &str, allows_secrets: bool) -> anyhow::Result<Vec<String>> {
     let mut warnings = Vec::new();
     for secret in secrets::in_arguments(line) {
@@ -95,7 +95,7 @@ pub(crate) fn check_loader(name: &str, path: &Path, file: &[u8]) -> anyhow::Resu
     Ok(())
 }
 
-/// A path that this program contains.
+/// A string in the `bootfabric` binary, by which a file is recognised as bootfabric.
 const OWN_MARK: &[u8] = b"/run/bootfabric";
 
 /// Returns warnings about the `program` of a first stage, and about `loaders` with their names.

@@ -188,7 +188,7 @@ impl<'a> PreparedRoot<'a> {
         child.and_then(|mut child| child.wait()).context("cannot run `setpriv` (Debian package util-linux)")
     }
 
-    /// Returns the output of `command`, which runs without privileges and without a network: the image may be anybody's.
+    /// Returns the output of `command`. Runs it without privileges and without a network, because the image is untrusted.
     pub(crate) fn ask(&self, command: &[&str]) -> anyhow::Result<String> {
         let mut inside = Command::new("timeout");
         inside

@@ -17,7 +17,7 @@ const DEFAULTS: [(&str, [&str; 2]); 2] = [
     (UEFI_LOADER, ["/usr/lib/ipxe/snponly.efi", "/usr/share/ipxe/ipxe-snponly-x86_64.efi"]),
 ];
 
-/// What every iPXE contains, and an option that it has had since 2023.
+/// A string that every iPXE binary contains, and the name of an option that iPXE has had since 2023.
 const IPXE: &[u8] = b"ipxe.org";
 const RECENT_IPXE: &[u8] = b"require-loader";
 
@@ -50,7 +50,7 @@ impl FromStr for LoaderFile {
 }
 
 /// Reads the loaders of an image, by name: the default ones and `named`, which can replace them.
-/// Those that were installed with `program` or with the running one come before the computer's own.
+/// Prefers default loaders that were installed with `program` or with the running bootfabric to those of the distribution.
 pub(crate) fn read(
     named: &[LoaderFile],
     arch: Arch,
@@ -66,7 +66,7 @@ pub(crate) fn read(
         let brought = [program, &running].map(|program| cross::places(Arch::X86_64, program, name)).concat();
         match brought.into_iter().chain(of_computer.map(PathBuf::from)).find(|path| path.is_file()) {
             Some(path) => loaders.push((name.to_owned(), content(&path)?)),
-            // In an image for arm64, they only let an x86-64 machine show that it has no image.
+            // An arm64 image can do without x86-64 loaders: they only let an x86-64 machine show that it has no image.
             None if arch != Arch::X86_64 => {}
             None => bail!(
                 "the boot loader `{name}` is missing: install iPXE (Debian: apt install ipxe; Enterprise Linux: dnf \
@@ -82,7 +82,7 @@ pub(crate) fn read(
     Ok(loaders)
 }
 
-/// Returns what the UEFI loader among `loaders` cannot do, if it is an old iPXE. That for a BIOS is compressed.
+/// Returns a warning if the UEFI loader is an old iPXE. The BIOS loader is compressed, so it cannot be checked.
 pub(crate) fn age_note(loaders: &[(String, Vec<u8>)]) -> Option<String> {
     let (_, bytes) = loaders.iter().find(|(name, _)| name == UEFI_LOADER)?;
     (memmem::find(bytes, IPXE).is_some() && memmem::find(bytes, RECENT_IPXE).is_none()).then(|| {

@@ -152,8 +152,8 @@ fn of_enterprise_linux(place: &Path, root: &RootDir) -> Vec<String> {
     directories
 }
 
-/// Whether `name` is family, model and stepping. The kernel stops its search at the first other file.
-/// Debian adds a suffix to those that are safe only this early.
+/// Whether `name` has Intel's form: family, model and stepping. The kernel stops its search at the first other file.
+/// Debian adds the suffix `.initramfs` to updates that are safe to load only early in the boot.
 fn is_of_intel(name: &str) -> bool {
     let numbers: Vec<&str> = name.trim_suffix(".initramfs").split('-').collect();
     numbers.len() == 3

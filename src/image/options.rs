@@ -64,7 +64,8 @@ fn fill<T: Default + PartialEq>(own: &mut T, other: T) -> bool {
 }
 
 impl Options {
-    /// Takes from `other` what is not set here. Returns the options that a version can pass on, as on a command line.
+    /// Fills the options that are not set here from `other`.
+    /// Returns the filled options as command-line flags, except kernel, program and `fast`, which versions do not inherit.
     pub fn fill_from(&mut self, other: Self) -> Vec<String> {
         if fill(&mut self.kernel, other.kernel) {
             self.module_dir = other.module_dir;
@@ -107,7 +108,7 @@ impl Options {
         taken
     }
 
-    /// Returns those that `release` shows by itself.
+    /// Returns the options that `release` shows without its blobs: only the kernel arguments.
     #[must_use]
     pub fn of_release(release: &Release) -> Self {
         let cmdline =
@@ -115,7 +116,8 @@ impl Options {
         Self { cmdline, ..Self::default() }
     }
 
-    /// Returns those that the next version keeps of `release`: all but kernel, program and effort. Files go to `place`.
+    /// Returns the options that the next version inherits from `release`. Those are all but kernel, program and effort.
+    /// Extracts the operator's firmware files into a directory of `place`.
     ///
     /// # Errors
     /// If the fabric's store lacks a part of it.

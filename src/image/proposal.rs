@@ -74,7 +74,7 @@ fn check(fabric: &Fabric, place: &BuildStore, release: &Release) -> anyhow::Resu
     let says_private = read(PRIVATE)?.is_some();
     ensure!(
         read(TRUST_ROOT)? == Some(format!("{trust_root}\n").into_bytes())
-            // Members tell a first stage that lacks the mark.
+            // In a closed fabric, the file `PRIVATE` need not match: members tell the machine that the fabric is private.
             && (says_private == is_private || is_closed(&fabric.heads)),
         "the image was built for another fabric: build it again with --trust-root and this fabric's keys/root.pub, and {} --private",
         if is_private { "with" } else { "without" }

@@ -74,17 +74,17 @@ pub struct Recipe {
     commands: Vec<String>,
     /// The options of the build.
     pub options: Options,
-    /// The pins that packages bring. Only an installation finds them.
+    /// The apt preference files ("pins") that installed packages ship. They are known only after a first installation.
     package_pins: Vec<PlacedFile>,
 }
 
 impl Recipe {
-    /// Whether packages are unpacked beside the root.
+    /// Whether the build downloads packages (kernel, shim, GRUB) and unpacks them outside the root.
     fn has_downloads(&self) -> bool {
         self.kernel.is_some() || self.shim
     }
 
-    /// Returns apt's preferences among its files. apt must have them before it chooses packages.
+    /// Returns the recipe's files that are apt preferences ("pins"). apt must have them before it chooses packages.
     fn pins(&self) -> impl Iterator<Item = &PlacedFile> {
         self.files.iter().filter(|file| is_pin(&file.path))
     }

@@ -59,7 +59,7 @@ impl Versions {
         Ok(Self(all))
     }
 
-    /// Returns those for `arch`, beginning with the versions of the image `name`.
+    /// Returns the versions for `arch`, beginning with those of the image `name`.
     pub(crate) fn for_image(&self, name: &str, arch: Arch) -> Self {
         let mut all = self.0.clone();
         all.retain(|version| version.arch == arch);
@@ -67,7 +67,7 @@ impl Versions {
         Self(all)
     }
 
-    /// Returns those for a changed copy of `release`, beginning with itself.
+    /// Returns the versions to reuse for a changed copy of `release`. Versions with the same root come first.
     pub(crate) fn for_copy(&self, release: &Release) -> Self {
         let mut all = self.for_image(&release.name, release.arch);
         all.0.sort_by_key(|version| version.root.as_ref().is_none_or(|root| root.blob != release.root));

@@ -165,7 +165,7 @@ pub(crate) struct Root {
     found: Vec<Member>,
     /// The files of archives; empty for a directory.
     plan: Plan,
-    /// The files with content that are left out.
+    /// The paths of non-empty files that the image leaves out, for a note to the operator.
     dropped: Vec<Vec<u8>>,
     /// The names that a directory lists but that lead to nothing, such as the whiteouts of an overlay.
     hidden: Vec<Vec<u8>>,
@@ -318,8 +318,8 @@ impl Root {
         &self.survey.secrets
     }
 
-    /// Orders the files of a directory as in an earlier squashfs, where they began at `offsets`. Nodes fetch runs of
-    /// small files as one chunk, which they have already only if the order is the same.
+    /// Orders the files of a directory as in an earlier squashfs, where they began at `offsets`.
+    /// Consecutive small files share one chunk, and nodes can reuse that chunk only if the order is the same.
     pub(crate) fn order_like(&mut self, offsets: &HashMap<&Path, u64>) {
         self.found.sort_by_key(|member| match member.kind {
             Kind::Directory => (0, 0),
@@ -329,7 +329,7 @@ impl Root {
     }
 
     /// Packs the root, with the modules of `add_modules`, into the squashfs `out`.
-    /// `earlier` gets the bytes to pack, and returns the squashfs to take blocks from.
+    /// `earlier` receives the number of bytes to pack, and returns an earlier squashfs whose compressed blocks can be reused.
     pub(crate) fn pack(
         &self,
         add_modules: Option<&Kernel>,

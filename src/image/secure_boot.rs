@@ -45,7 +45,8 @@ pub fn sign(
     enrolment: Option<&Enrolment>,
     place: &BuildStore,
 ) -> anyhow::Result<Option<SignedImage>> {
-    // Signed loaders have the line and the seal of the version that this one was made from.
+    // Drops inherited signed loaders: they embed the kernel command line of the version that this one was made from,
+    // with the hash ("seal") that identifies that version.
     release.loaders.retain(|loader| !secure_boot::is_signed(loader));
     if secure_boot::certificate(&fabric.heads).is_none() {
         return Ok(None);
@@ -116,7 +117,7 @@ fn with_additions(
     Ok(first_stage)
 }
 
-/// Returns the hash by which firmware knows the program in the file `path`.
+/// Returns the hash that identifies the EFI program at `path` in firmware signature lists (`dbx`).
 fn firmware_hash(path: &Path) -> anyhow::Result<Hash> {
     let list = path.with_extension("esl");
     HASH_TO_LIST.run([path, &list])?;

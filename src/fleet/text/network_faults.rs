@@ -1,4 +1,5 @@
-//! The faults that nodes have found in their own network, as causes. They are observed, so they come before all guesses.
+//! Turns the network faults that nodes report into causes (with remedies) of a machine's problem.
+//! These causes are observed, so they come before all guessed ones.
 
 use crate::advice::Cause;
 use crate::assess::Finding;
@@ -18,9 +19,10 @@ pub(crate) fn own(machine: &MachineStatus) -> Option<Cause> {
     Some(Cause { cause: format!("Its node cannot serve machines: {cause}."), remedy: remedy.to_owned() })
 }
 
-/// Returns the faults of the nodes that would boot or see a machine, unless that runs.
+/// Returns the faults of the nodes that would boot or see `machine`. Empty if `machine` is running.
 ///
-/// The faults of this node, and of the one that has answered the machine, always count. Those of others count if no healthy node boots machines.
+/// The faults of this node, and of the node that has answered the machine, always count.
+/// The faults of other nodes count only if no healthy node boots machines.
 pub(crate) fn of_servers(finding: &Finding<'_>, machine: &MachineStatus, facts: &Facts) -> Vec<Cause> {
     let needs_server = matches!(
         finding,

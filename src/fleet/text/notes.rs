@@ -1,4 +1,4 @@
-//! The short note for each finding, and the details that the machine itself has reported.
+//! The short note for each `Finding` (the diagnosis of one machine), and the details that the machine itself has reported.
 
 use operator::marks::{Kind, Mark};
 use rollout::State as Step;
@@ -127,7 +127,7 @@ impl Finding<'_> {
 }
 
 impl MissingStep {
-    /// Says what a machine does that is still on time.
+    /// Describes what a booting machine is doing while this step is not yet overdue.
     fn awaited(self) -> &'static str {
         match self {
             Self::Address | Self::Request | Self::Proxy => "getting an address",

@@ -33,7 +33,9 @@ pub fn status(rollouts: &[RolloutStatus]) -> String {
     text
 }
 
-/// Describes `rollouts` without times, but with the advice and the verdicts that follow from those.
+/// Returns a text that callers compare to detect a change in `rollouts`.
+///
+/// The text omits elapsed times, but includes the advice and the verdicts that depend on them.
 #[must_use]
 pub fn without_times(rollouts: &[RolloutStatus]) -> String {
     let mut text = String::new();
@@ -89,16 +91,17 @@ fn headline(known: &RolloutStatus) -> String {
     format!("{scope}{change}  {bar} {healthy} of {counted} healthy  {note}")
 }
 
-/// Whether a later rollout, such as a reboot, has the machine. Its steps in this one are then no longer known.
+/// Whether a later rollout, such as a reboot, has taken the machine over. Its steps in this rollout are then unknown.
 fn is_taken_over(machine: &RolloutMachine) -> bool {
     machine.skipped && machine.state == State::Unable
 }
 
+/// Whether a machine that is not skipped is unhealthy, which stops the rollout.
 fn has_alarm(known: &RolloutStatus) -> bool {
     known.machines.iter().any(|machine| machine.unhealthy && !machine.skipped)
 }
 
-/// Describes the machines that are not done, but only the first of those that merely wait.
+/// Describes the machines that are not done. Lists only the first few of the machines that merely wait.
 fn machine_lines(known: &RolloutStatus) -> Vec<String> {
     let is_shown = |machine: &&RolloutMachine| match known.rollout.action {
         Action::Finished => known.is_pending(machine),
@@ -106,7 +109,7 @@ fn machine_lines(known: &RolloutStatus) -> Vec<String> {
     };
     let mut table = Table::default();
     let mut waiting = 0_usize;
-    // Busy machines have their own limit, so that the others do not hide their reasons.
+    // Machines that deferred their turn as busy have their own limit, so that other waiting ones do not hide their reasons.
     let mut busy = 0_usize;
     for machine in known.machines.iter().filter(is_shown) {
         let waits = matches!(machine.state, State::Waiting | State::Staged)
@@ -151,7 +154,7 @@ fn remedies(known: &RolloutStatus) -> Vec<String> {
     lines
 }
 
-/// Says what else the operator can do about a step of an upgrade.
+/// Says what else the operator can do about a rollout that is a step of `bootfabric upgrade`.
 fn remedy_in_upgrade(known: &RolloutStatus) -> Option<&'static str> {
     match (known.verdict(), known.rollout.is_back()) {
         (RolloutVerdict::NeedsAttention, false) => Some(

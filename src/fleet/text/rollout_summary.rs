@@ -63,7 +63,7 @@ pub struct RolloutSummary {
     pub stuck: usize,
     /// What it does, or why it waits.
     pub why: String,
-    /// The machines that it waits for, then those that are next; each with what it does.
+    /// The name and current step of the machines that the rollout waits for, then of the machines that are next.
     pub next: Vec<(String, String)>,
     /// What an operator can do.
     pub commands: Vec<Command>,

@@ -12,12 +12,12 @@ use crate::facts::Facts;
 use crate::images::{ImageCopies, Risk};
 use crate::{LONG_NAMES, Machine, State, by_reason, fold_within};
 
-/// Stands on the public page for a text that only members may read.
+/// The placeholder on the public page for a text that only members may read.
 pub const FOR_MEMBERS: &str = "see `bootfabric explain` on a node";
 
 /// Most problems that the sentence names.
 const MAX_CLAUSES: usize = 3;
-/// Longest list of names in the sentence, in bytes. It counts the machines of a longer one.
+/// Longest list of names in the sentence, in bytes. The number of machines replaces a longer list.
 const SHORT_NAMES: usize = 24;
 /// The sentence of a node that knows nothing of the machines, because it has lost its peers.
 pub const LOST_PEERS: &str = "This node has not found its earlier peers; if machines are running, name one with `bootfabric up --peer ADDRESS`.";
@@ -66,7 +66,7 @@ fn with_conflicts(sentence: String, conflicts: &[Conflict]) -> String {
     }
 }
 
-/// Adds the images that no node has to a sentence.
+/// Appends a clause about the images of which no node has a copy.
 fn with_lost_images(sentence: String, images: &[ImageCopies]) -> String {
     let lost: Vec<_> = images.iter().filter(|image| image.risk == Some(Risk::NoCopy)).collect();
     let start = sentence.trim_end_matches('.');
@@ -173,7 +173,8 @@ fn with_clauses(
     clauses.join("; ") + "."
 }
 
-/// Adds the devices among the `differences` to the sentence about a fabric. It names the machines already.
+/// Appends a clause about devices (switches, PDUs, BMCs) that do not have their fixed address.
+/// The sentence already names the machines among the `differences`.
 fn with_devices(sentence: String, differences: &[Difference]) -> String {
     let devices: Vec<_> = differences.iter().filter(|difference| difference.device).collect();
     let start = sentence.trim_end_matches('.');
@@ -184,8 +185,10 @@ fn with_devices(sentence: String, differences: &[Difference]) -> String {
     }
 }
 
-/// Adds the machines that would not boot to a sentence, unless that says already that no node boots any.
-/// Those with undone entries do boot.
+/// Appends a clause about the machines that would not boot again.
+///
+/// Skips the case that no node boots machines, which the sentence already reports.
+/// Also skips machines that have rolled back configuration entries (`UndoneEntries`), because they do boot.
 fn with_unbootable(sentence: String, all: &[Unbootable]) -> String {
     let mut own = all.iter().filter(|unbootable| {
         !matches!(

@@ -1,4 +1,4 @@
-//! Looks for a listed machine that no node has seen among the hosts that the configuration does not list.
+//! Suggests which unknown hosts (not in the configuration) may really be a listed machine that no node has seen.
 //!
 //! With a mistyped `mac`, or a cable in another NIC, the machine asks under a MAC address that nobody expects.
 
@@ -29,7 +29,8 @@ pub(crate) fn add_cause(causes: &mut Vec<Cause>, machine: &MachineStatus, facts:
     }
 }
 
-/// Describes the unknown hosts that have asked for a boot: those whose address is most like the `machine`'s, then the latest.
+/// Describes the unknown hosts that have tried to boot.
+/// Likely typos of the MAC address of `machine` come first, then the most recent hosts.
 fn unknown_hosts(machine: &MachineStatus, facts: &Facts) -> Vec<String> {
     let is_listed = |mac: &str| facts.machines.iter().any(|known| known.listed && known.id == mac);
     let ignored =

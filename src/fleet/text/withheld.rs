@@ -17,7 +17,7 @@ pub(crate) fn summary(machines: &[MachineStatus]) -> Option<String> {
     let is_present = |machine: &&MachineStatus| machine.online || !machine.is_running();
     let unknown: Vec<_> =
         machines.iter().filter(is_present).filter(|machine| machine.withheld().is_some()).collect();
-    // The configuration gives all unlisted machines the same.
+    // The same things are withheld from all unlisted machines, so the first one stands for all.
     let withheld = Withheld::list(unknown.first()?.withheld()?);
     let labels: Vec<&str> = unknown.iter().map(|machine| machine.label()).collect();
     Some(format!(

@@ -1,4 +1,4 @@
-//! Lists the packages of a root: those of dpkg from its file, and those of rpm with the image's own program.
+//! Lists the installed packages of a root, by reading dpkg's status file or by running the image's own `rpm`.
 
 use std::collections::BTreeMap;
 use std::fs;
@@ -34,7 +34,7 @@ pub(super) struct Root<'a> {
     store: &'a Store,
     release: &'a Release,
     files: Excerpt,
-    /// Gets the copies of files, and the mounts.
+    /// The temporary directory for files extracted from the root, and for mounts.
     work: WorkDir,
 }
 

@@ -1,4 +1,4 @@
-//! The part of a first stage that depends on neither kernel nor root: the program, its fabric, and the tools.
+//! The part of a first stage that depends on neither kernel nor root: the program, the fabric's trust root, and the tools.
 
 use std::path::{Path, PathBuf};
 
@@ -27,7 +27,7 @@ pub(crate) const TRUST_ROOT: &str = "etc/bootfabric/trust-root";
 /// Paths that are searched for busybox.
 const BUSYBOX: [&str; 3] = ["/bin/busybox", "/usr/bin/busybox", "/usr/lib/busybox/busybox"];
 
-/// The names of parts. That of a tool is its path.
+/// Display names of `Part`s. The part of a tool is named by the tool's path.
 const DISK: &str = "installing on disks (mke2fs, GRUB)";
 const SHELL: &str = "emergency shell (busybox)";
 
@@ -51,7 +51,7 @@ pub(crate) struct Base {
 }
 
 impl Base {
-    /// Collects it for the fabric with this trust root.
+    /// Collects the base files from this computer, for the fabric with this trust root.
     pub(crate) fn collect(
         programs: &Programs<'_>,
         trust_root: &TrustRoot,
@@ -84,7 +84,7 @@ impl Base {
         Ok(Self { archive, program, tools })
     }
 
-    /// Takes it from an earlier first stage with these `parts`.
+    /// Copies the base files from an earlier first stage, whose list of parts is `parts`.
     pub(crate) fn of(earlier: &Archive, parts: &[Part]) -> Self {
         let of_kernel = [FACTS, ALWAYS_LOADED, kernel_features::FILE, rules::OF_IMAGE]
             .map(|path| path.trim_start_matches('/'));

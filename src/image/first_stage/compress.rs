@@ -1,4 +1,4 @@
-//! Compresses a first stage in segments, which run on all processors and can be reused one by one.
+//! Compresses a first stage in segments, so that all processors work in parallel and a later build can reuse each segment.
 //!
 //! Each segment is a zstd frame with whole entries of one archive. Linux unpacks frame after frame
 //! (`unpack_to_rootfs` in init/initramfs.c), and so does every decoder of zstd.
@@ -43,14 +43,14 @@ pub(super) fn segments(archive: &Archive) -> io::Result<Vec<Vec<u8>>> {
 pub(super) enum Compressor {
     Fast,
     Usual,
-    /// Makes it 8 % smaller, in three times the time.
+    /// Gives 8 % smaller output, and takes three times as long.
     Best,
     /// For kernels that were built without zstd.
     Gzip,
 }
 
 impl Compressor {
-    /// Chooses that for files with `bytes`.
+    /// Chooses the compressor for a first stage whose files total `bytes`.
     pub(super) fn choose(unpacks_zstd: Option<bool>, bytes: u64, effort: Effort) -> Self {
         match effort {
             _ if unpacks_zstd == Some(false) => Self::Gzip,
@@ -74,7 +74,8 @@ impl Compressor {
         }
     }
 
-    /// Names all that decides the bytes of a frame. Change the text with [`USUAL`].
+    /// Returns a label for all that determines the bytes of a frame. Frames are reused only if the labels match.
+    /// Change the text whenever [`USUAL`] changes.
     pub(super) fn label(self) -> Option<String> {
         let (level, _) = self.settings()?;
         Some(format!("zstd {}, level {level}, in segments", zstd::zstd_safe::version_string()))
@@ -85,7 +86,8 @@ impl Compressor {
         self.settings().is_some_and(|(level, _)| label.contains(&format!(", level {level},")))
     }
 
-    /// Fills in the missing `frames` of `segments` that the first stage `earlier` has. Returns whether none is left.
+    /// Fills `frames` with the compressed `segments` that the first stage `earlier` has too.
+    /// Returns whether the search can stop: every segment has a frame, or this is gzip, which reuses nothing.
     pub(super) fn reuse(self, earlier: &[u8], segments: &[Vec<u8>], frames: &mut [Option<Vec<u8>>]) -> bool {
         let Some(label) = self.label() else { return true };
         let start = machine::microcode::skip(&mut Cursor::new(earlier)).unwrap_or(0);

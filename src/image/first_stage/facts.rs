@@ -49,7 +49,7 @@ pub(crate) struct RecordedOptions {
     /// The names of the operator's own loaders.
     pub(crate) loaders: Vec<String>,
     pub(crate) shim: bool,
-    /// The root mode that the build has chosen, because the best one could not boot.
+    /// The root mode that the build chose by itself, because the preferred mode (`Overlay`) could not boot.
     pub(crate) fallback_mode: Option<String>,
     /// Whether the kernel unpacks zstd; `None` if its configuration was missing.
     pub(crate) unpacks_zstd: Option<bool>,

@@ -1,4 +1,5 @@
-//! The program of a first stage, with the files that describe it. It can be replaced without the rest.
+//! Puts the `bootfabric` binary (`/init`) into a first stage, with the files that describe it.
+//! The binary can be replaced without rebuilding the rest.
 
 use std::path::Path;
 
@@ -16,9 +17,9 @@ use crate::reuse::Versions;
 use crate::stored::Stored;
 use crate::{Effort, cross};
 
-/// The name of its part.
+/// The name of the program's `Part`.
 pub(super) const PROGRAM: &str = "program";
-/// The links to it. The kernels of Enterprise Linux and Fedora have the second as `CONFIG_MODPROBE_PATH`.
+/// The symlinks to the program. The kernels of Enterprise Linux and Fedora have the second as `CONFIG_MODPROBE_PATH`.
 const LINKS: [(&str, &str); 2] = [("sbin/modprobe", "../init"), ("usr/sbin/modprobe", "../../init")];
 
 /// A program for first stages.
@@ -27,7 +28,7 @@ pub struct Program {
     content: Vec<u8>,
     /// What a first stage records about it.
     pub stamp: ProgramStamp,
-    /// The last first stage that it was put into. The next one takes its compressed program from there.
+    /// The result of the last call of `pack`. The next call copies the compressed program from it.
     last: Vec<u8>,
 }
 
@@ -56,7 +57,9 @@ impl Program {
         stamp(store, release).is_ok_and(|stamp| stamp.is_some_and(|stamp| stamp.hash == self.stamp.hash))
     }
 
-    /// Returns a first stage with this program and the other `files` of an earlier one, which the build `replaces` has.
+    /// Returns a first stage with this program and the other `files` of an earlier first stage.
+    ///
+    /// `replaces` is the id of the build that the result replaces under the same version. It is added to `EARLIER_BUILDS_FILE`.
     pub(crate) fn pack(
         &mut self,
         mut files: Archive,
@@ -93,7 +96,7 @@ impl Program {
         Ok(&self.last)
     }
 
-    /// Puts it into `archive`, in place of any other.
+    /// Puts the program and the files that describe it into `archive`, and replaces any earlier ones.
     pub(super) fn put_into(&self, archive: &mut Archive) -> anyhow::Result<Part> {
         let described = [
             (STAMP_FILE, serde_json::to_vec(&self.stamp)?),

@@ -1,4 +1,4 @@
-//! Checks the arguments of a foreign image, and mends those that were written for another loader.
+//! Checks the kernel arguments of a third-party ("foreign") image, and converts those that were written for another loader.
 
 use std::path::{Path, PathBuf};
 
@@ -44,17 +44,17 @@ pub(super) fn checked(
     Ok(words.join(" "))
 }
 
-/// Returns a warning about one argument.
+/// Returns a warning if the argument `word` contains a GRUB variable, which nothing will expand.
 fn doubt(word: &str) -> Option<String> {
     let name = grub_words::variable(word)?;
     Some(format!("the kernel gets `${name}` as it is: use a placeholder for a variable of GRUB"))
 }
 
-/// Returns a warning if the arguments name a directory for cloud-init that lacks a file which that needs.
+/// Returns a warning if the cloud-init seed that the arguments name lacks `meta-data` or `user-data`.
 pub(super) fn incomplete_seed(arguments: &str, listing: &Manifest) -> Option<String> {
     let source = arguments.split(' ').find(|word| word.starts_with("ds=nocloud"))?;
     let directory = source.split(';').find_map(|field| Some(field.split_once("={url}")?.1))?;
-    // cloud-init puts the name of each file there.
+    // cloud-init replaces `%s` with the name of each file.
     if directory.contains("%s") {
         return None;
     }

@@ -1,4 +1,4 @@
-//! Collects the files of a foreign image, and joins them into one blob.
+//! Collects the files of a third-party ("foreign") image, and joins them into one blob.
 
 use std::collections::BTreeMap;
 use std::fs::{self, File};
@@ -56,7 +56,7 @@ enum Content {
     Bytes(Vec<u8>),
 }
 
-/// A file that names other files.
+/// An iPXE script or a GRUB configuration, which may refer to other files of the image.
 pub(super) struct Text {
     /// The name of the file in the image.
     pub(super) name: String,
@@ -100,7 +100,7 @@ impl Files {
         self.all.keys()
     }
 
-    /// Returns a manifest that has the names, but no places yet.
+    /// Returns a manifest with the names of the files, and empty byte ranges.
     pub(super) fn listing(&self) -> Manifest {
         let files = self.names().map(|name| (name.clone(), 0..0)).collect();
         Manifest { files, links: self.links.clone(), ..Manifest::default() }
@@ -129,7 +129,7 @@ impl Files {
         self.insert(name, Content::Padded(path.to_owned(), padded - size), padded)
     }
 
-    /// Adds what was made of the file at `path`.
+    /// Adds `bytes` that were derived from the file at `path`, such as an unpacked kernel.
     pub(super) fn add_bytes(&mut self, name: &str, path: &Path, bytes: Vec<u8>) -> anyhow::Result<()> {
         self.secrets.extend(check_secrets(path, &bytes, self.allows_keys)?);
         let size = bytes.len() as u64;
@@ -179,7 +179,9 @@ impl Files {
         Ok(())
     }
 
-    /// Follows links within the first of the directories `above`, which come with their names in the image.
+    /// Adds `path` recursively as `name`. Refuses symlinks that lead out of the top directory.
+    ///
+    /// `above` is the stack of parent directories, top first: the real path of each, and its name in the image.
     fn walk(&mut self, name: &str, path: &Path, above: &mut Vec<(PathBuf, String)>) -> anyhow::Result<()> {
         if !above.is_empty() && path.is_symlink() && !path.exists() {
             self.warnings.push(format!("the link `{}` leads to nothing, and is left out", path.display()));
@@ -191,7 +193,7 @@ impl Files {
             "the link `{}` leads out of its directory, and everybody could read its target: remove it, or copy the file",
             path.display()
         );
-        // A link may lead there too.
+        // Checks the resolved path, because a symlink may lead into a version control directory too.
         let inside = above.first().and_then(|(top, _)| real.strip_prefix(top).ok()).unwrap_or(Path::new(""));
         if inside.iter().any(|part| secrets::is_history(&part.to_string_lossy())) {
             self.warnings.push(format!("`{}` belongs to version control, and is left out", path.display()));
@@ -236,7 +238,7 @@ impl Files {
         Ok(())
     }
 
-    /// Copies all files into one blob. Returns it with the place of each file.
+    /// Copies all files into one blob. Returns the blob, and the byte range of each file.
     pub(super) fn pack(
         self,
         place: &BuildStore,

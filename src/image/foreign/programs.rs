@@ -1,4 +1,4 @@
-//! Checks the kernel, the initrds, the EFI program and the script of a foreign image.
+//! Checks the kernel, the initrds, the EFI program and the script of a third-party ("foreign") image.
 //!
 //! The offsets are those of the PE format.
 
@@ -20,13 +20,13 @@ const ARM64_LINE: usize = 2047;
 /// The subsystem of a PE file that firmware starts.
 const EFI_APPLICATION: u16 = 10;
 
-/// What can start a kernel.
+/// The result of checking a kernel: which kinds of firmware can start it, and how.
 pub(super) struct Kernel {
     pub(super) bios: bool,
     pub(super) uefi: bool,
     /// The longest command line that the kernel accepts.
     pub(super) max_line: usize,
-    /// The kernel in a compressed file or a stub, which not every iPXE starts.
+    /// The extracted kernel, if the file was compressed or wrapped in a stub. Not every iPXE starts those forms.
     pub(super) unpacked: Option<Vec<u8>>,
 }
 

@@ -17,7 +17,7 @@ const PRINTING: [&str; 5] = ["echo", "menu", "item", "prompt", "set"];
 const OF_GRUB: [&str; 8] =
     ["linux", "linuxefi", "initrd", "initrdefi", "chainloader", "configfile", "source", "multiboot2"];
 
-/// A file that a script names in vain.
+/// A file that a script names and the image lacks.
 #[derive(Debug, PartialEq, Eq)]
 pub(super) struct Missing {
     /// The line, from 1.
@@ -43,7 +43,7 @@ fn lines(text: &str) -> Vec<(usize, Vec<&str>)> {
     all
 }
 
-/// Divides a line into commands. Each comes with whether the script goes on if it fails.
+/// Splits a line into commands. The bool is true if the script continues after that command fails.
 fn commands<'a, 'b>(mut words: &'b [&'a str]) -> Vec<(&'b [&'a str], bool)> {
     // A command may follow a label.
     if words.first().is_some_and(|word| word.starts_with(':')) {
@@ -59,7 +59,7 @@ fn commands<'a, 'b>(mut words: &'b [&'a str]) -> Vec<(&'b [&'a str], bool)> {
     all
 }
 
-/// Refuses what iPXE would read in another way than its author. `name` is for errors.
+/// Refuses mistakes that iPXE would misread, such as invisible characters and misspelt settings. `name` is for errors.
 pub(super) fn check_words(name: &str, text: &str) -> anyhow::Result<()> {
     for (number, words) in lines(text) {
         for (command, _) in commands(&words) {
@@ -91,7 +91,7 @@ fn check_command(words: &[&str]) -> anyhow::Result<()> {
 /// Returns what the iPXE script `text` names, and the `image` lacks. The script is in its `directory`.
 pub(super) fn missing(text: &str, directory: &str, image: &Manifest) -> Vec<Missing> {
     let mut found = Vec::new();
-    // Commands take these names in place of a file.
+    // The names of what earlier commands have loaded. Later commands accept them in place of a file.
     let mut loaded = Vec::new();
     for (line, words) in lines(text) {
         for (command, is_handled) in commands(&words) {
@@ -104,7 +104,7 @@ pub(super) fn missing(text: &str, directory: &str, image: &Manifest) -> Vec<Miss
                 }
             };
             look_for(&command.join(" "), true);
-            // Nothing may ever jump to a label.
+            // A command after a label may never run, so its missing file is not certain to be fatal.
             let has_label = words.first().is_some_and(|word| word.starts_with(':'));
             let is_loading = !has_label && command.first().is_some_and(|word| LOADING.contains(word));
             for file in files_of(command, &mut loaded) {
@@ -156,7 +156,8 @@ fn files_of<'a>(command: &[&'a str], loaded: &mut Vec<&'a str>) -> Vec<&'a str> 
     files
 }
 
-/// Returns the path of a `file` at the top of a node. There a machine gets the files of its own image too.
+/// Returns the path of the URL `file` if it is an absolute path on the node's server.
+/// A node serves a machine the files of that machine's image under `/` too.
 fn at_top(file: &str) -> Option<&str> {
     let path = match file.split_once("://") {
         Some((_, rest)) => rest.strip_prefix("${next-server}")?,
@@ -165,7 +166,7 @@ fn at_top(file: &str) -> Option<&str> {
     (path.starts_with('/') && !path.starts_with("//") && !path.starts_with("/boot.ipxe")).then_some(path)
 }
 
-/// Whether `file` is a relative URL. A setting at its beginning may be a whole one.
+/// Whether `file` is a relative URL. False if it begins with a setting, which may expand to an absolute URL.
 fn is_relative(file: &str) -> bool {
     let has_scheme = file.contains("://") || file.split('$').next().is_some_and(|start| start.contains(':'));
     !has_scheme && !file.starts_with(['/', '$', '\\'])

@@ -36,7 +36,7 @@ pub(crate) fn read(path: &Path) -> anyhow::Result<Option<Vec<u8>>> {
         kernel = inner.to_vec();
     }
     if is_zboot(&kernel) {
-        // Offset and size of the kernel follow its mark.
+        // In the zboot header, the offset and size of the compressed kernel follow the magic number.
         let place = u32_at(&kernel, 8).zip(u32_at(&kernel, 12));
         let payload = place.and_then(|(at, size)| kernel.get(at as usize..)?.get(..size as usize));
         let mut packed = tempfile::NamedTempFile::new().map_err(TemporaryError::from)?;

@@ -13,7 +13,7 @@ pub(crate) enum Format {
     RiscV,
 }
 
-/// Each format with the offset of its mark, and that mark.
+/// Each format with the offset of its magic number, and that magic number.
 const MARKS: [(Format, usize, &[u8]); 4] = [
     (Format::Arm64, 0x38, b"ARM\x64"),
     (Format::RiscV, 0x30, b"RISCV\0\0\0"),

@@ -1,4 +1,4 @@
-//! Finds the drivers of a [`Family`] in a kernel's index.
+//! Finds the drivers of a [`Family`] in a kernel's module index. A family selects drivers by directory and bus, not by name.
 
 use std::collections::BTreeSet;
 
@@ -30,7 +30,7 @@ impl Family {
             .filter(|(_, module)| self.calls.is_some() && !module.path.starts_with(IN_TREE))
     }
 
-    /// Whether the module with the content `file` belongs to it.
+    /// Whether the module with the content `file` belongs to the family. It does if it uses the kernel function `self.calls`.
     pub(super) fn claims(&self, file: &[u8]) -> bool {
         // The linker stores a name only once if it is the end of another, such as `unregister_netdev`.
         let names = elf::section(file, b".strtab").unwrap_or_default();

@@ -66,8 +66,10 @@ impl ModulesOfRoot {
         Ok(())
     }
 
-    /// Prepares the root's index; `adds` tells whether it gets the modules of `kernel`. Returns whether the files of
-    /// `kernel` are to be added: afterwards they may be only the root's own modules with a new index.
+    /// Arranges for the packed root to have a current module index. `adds`: the root gets the modules of `kernel`.
+    ///
+    /// Returns whether the caller must add the module files of `kernel` to the root.
+    /// Without `adds`, a stale index makes this point `kernel` at the root's own modules with a new index.
     pub(crate) fn complete(
         &mut self,
         root: &mut Root,

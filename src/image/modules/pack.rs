@@ -64,7 +64,7 @@ pub(crate) fn add_to(
         packed.firmware.extend(firmware::wanted_by(&bytes));
         archive.file(&format!("{target}/{}", unpacked_path(&module.path)), 0o644, bytes)?;
     }
-    // The modules of an earlier first stage bring the list of what their kernel has besides.
+    // Modules extracted from an earlier first stage come with their list of omitted drivers. Otherwise computes that list.
     let left_out =
         std::fs::read_to_string(kernel.modules.join(LEFT_OUT)).unwrap_or_else(|_| selection.left_out(index));
     for (name, text) in selection.index_files(index).into_iter().chain([(LEFT_OUT, left_out)]) {

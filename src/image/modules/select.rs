@@ -169,7 +169,7 @@ impl Choice<'_> {
 }
 
 impl Selection {
-    /// Writes the aliases of the network drivers that were not chosen, by which the first stage names a missing one.
+    /// Returns the aliases of the network drivers that were not chosen. The first stage uses them to name a missing driver.
     pub(super) fn left_out(&self, index: &ModuleIndex) -> String {
         let is_wired = |module: &Module| {
             let directory = module.path.strip_prefix("kernel/drivers/net/");

@@ -21,7 +21,7 @@ pub(super) struct Group {
     pub(super) need: Need,
     /// Whether its members drive network interfaces.
     pub(super) network: bool,
-    /// Whether the first stage always loads them, not only for a device or the kernel.
+    /// Whether the first stage always loads the members, even if no device matches and the kernel does not request them.
     pub(super) load: bool,
     pub(super) members: &'static [&'static str],
 }
@@ -103,7 +103,7 @@ const DRIVER: Group = Group { need: Need::Expected, network: false, load: false,
 const NETWORK: Group = Group { network: true, ..DRIVER };
 const HELPER: Group = Group { need: Need::Optional, ..DRIVER };
 
-// The build checks that the kernel has those which the root mode needs.
+// Optional here, because the build checks separately that the kernel has the modules that the root mode needs.
 const ROOT: Group = Group { load: true, members: &["loop", "squashfs", "overlay"], ..HELPER };
 
 // Without this module, init waits for the whole root.
@@ -241,14 +241,14 @@ const ARM_ETHERNET: Family = Family {
     ..FAMILY
 };
 
-// Those of ThunderX and Octeon look like PCI cards.
+// The on-chip ports of ThunderX and Octeon appear as PCI devices.
 const ARM_SERVER_ETHERNET: Family = Family {
     buses: PCI,
     directories: &["net/ethernet/cavium/thunder/", "net/ethernet/marvell/octeontx2/"],
     ..ARM_ETHERNET
 };
 
-// What these ports, PCI and USB need on a machine with a device tree. No module depends on them.
+// The platform drivers that on-chip ports, PCI and USB need on a machine with a device tree. No module depends on them.
 const ARM_PLATFORM: Family = Family {
     network: false,
     #[rustfmt::skip]

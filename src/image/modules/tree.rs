@@ -22,7 +22,7 @@ use crate::space::TemporaryError;
 /// The precedence of modules with the same name, unless the root's `depmod.d` sets one.
 const SEARCH: &str = "search updates extra built-in weak-updates\n";
 
-/// The files in the directory of a kernel's modules: by their paths in it, the files with their content.
+/// The files in a kernel's module directory. Maps each path in that directory to the real file that holds the content.
 #[derive(Debug, Default)]
 pub(super) struct Tree {
     files: BTreeMap<String, PathBuf>,
@@ -89,7 +89,7 @@ impl Tree {
             .map(|(path, file)| (path.as_str(), file.as_path()))
     }
 
-    /// Refuses modules for another architecture than that of `kernel`. One of the kernel's own stands for all of them.
+    /// Refuses modules for another architecture than that of `kernel`. Checks only one of the in-tree modules, as a sample.
     pub(super) fn check_arch(&self, kernel: &Kernel) -> anyhow::Result<()> {
         let (own, added): (Vec<_>, Vec<_>) =
             self.module_files().partition(|(path, _)| path.starts_with(IN_TREE));

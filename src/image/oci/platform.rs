@@ -45,7 +45,7 @@ impl fmt::Display for Platform {
 }
 
 impl Platform {
-    /// Returns its level. An unknown one is higher than all others.
+    /// Returns the processor level as (major, minor), such as (8, 2) for `v8.2`. An unknown level sorts above all others.
     fn level(&self) -> (u32, u32) {
         match &self.variant {
             Some(variant) => numbers(variant).unwrap_or((u32::MAX, 0)),

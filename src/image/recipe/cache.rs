@@ -17,7 +17,7 @@ use serde::{Deserialize, Serialize};
 /// The most bytes that the cache holds: two systems with GPU libraries, or about fifteen ordinary ones.
 pub const MAX_BYTES: u64 = 16 << 30;
 
-/// The free space that the cache leaves, in sizes of the new entry. The build still writes the root as a tar and packs it.
+/// The free space to leave, as a multiple of the new entry's size. The build must still write the root as a tar and pack it.
 const FREE_SIZES: u64 = 2;
 
 const SYSTEM: &str = "system.tar";

@@ -1,9 +1,9 @@
-//! Keeps the user names and passwords in addresses out of messages, the root and the cache.
+//! Keeps the user names and passwords in repository URLs out of messages, the root and the cache.
 
 /// The source lists that the build writes, as patterns of a shell.
 const LISTS: &str = "/etc/apt/sources.list /etc/apt/sources.list.d/0000* /etc/apt/sources.list.d/recipe.list";
 
-/// Returns the script that removes them from those lists, except from the lists in `$@`. It runs in the root.
+/// Returns the script that strips credentials from the `LISTS`, except from the lists in `$@`. It runs in the root.
 pub(super) fn remove() -> String {
     format!(
         r#"for list in {LISTS}; do
@@ -13,7 +13,7 @@ done"#
     )
 }
 
-/// Returns the script that removes the lists that have any. It runs in the root.
+/// Returns the script that deletes each of the `LISTS` that contains credentials. It runs in the root.
 pub(super) fn remove_lists() -> String {
     format!(r#"for list in {LISTS}; do if grep -qs '://[^/ ]*@' "$list"; then rm "$list"; fi; done"#)
 }

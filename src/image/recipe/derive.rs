@@ -1,4 +1,4 @@
-//! Applies a recipe with `from` to the mounted root of that image, with the root's own apt and its sources.
+//! Applies a recipe to the mounted root of the image that its `from` names (the "base"), with that root's own apt and sources.
 
 use std::path::Path;
 

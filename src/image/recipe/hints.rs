@@ -21,7 +21,7 @@ pub(super) enum Origin {
     Recipe,
     /// The sources of this computer's apt.
     Machine,
-    /// `mmdebstrap`, because apt has only these `others`, each as `ADDRESS (SUITE)`.
+    /// The default of `mmdebstrap`, because this computer's apt has only the sources `others`, each as `ADDRESS (SUITE)`.
     Distribution {
         others: Vec<String>,
     },
@@ -73,7 +73,7 @@ pub(super) fn of(stderr: &str, recipe: &Recipe, access: &Access) -> Option<Strin
     })
 }
 
-/// Describes what the build has chosen without the recipe, for a download that has failed.
+/// Describes the mirror and the proxy of a failed download, if they did not come from the recipe.
 fn way_to_archive(recipe: &Recipe, access: &Access) -> String {
     let mut sentences = Vec::new();
     if let Origin::Distribution { others } = &access.origin

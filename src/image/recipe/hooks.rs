@@ -34,7 +34,7 @@ pub(super) const FILES: &str = "bootfabric-files.tar";
 /// Archive in the scratch directory with the files that apt needs.
 const SETUP: &str = "setup.tar";
 
-/// Prints the state of the archive.
+/// Prints hashes and publication dates of the apt repositories (the "state of the archive").
 const ARCHIVE_STATE: &str = include_str!("archive-state.sh");
 
 /// Unpacks the installed system from standard input, because `tar-in` waits for an answer after each 4 KiB.
@@ -76,7 +76,7 @@ done"#;
 
 /// The files that `mmdebstrap` copies from this machine for the installation.
 pub(super) const HOST_FILES: [&str; 2] = ["/etc/hostname", "/etc/resolv.conf"];
-/// Removes such a `$file`, unless it was changed.
+/// Removes `$file`, one of `HOST_FILES`, from the root, unless it was changed.
 const REMOVE_HOST_FILE: &str =
     r#"if [ -f "$1$file" ] && [ ! -L "$1$file" ] && cmp -s "$file" "$1$file"; then rm "$1$file"; fi"#;
 

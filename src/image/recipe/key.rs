@@ -1,4 +1,4 @@
-//! Decides whether two installations are the same, by hashing all that can change one.
+//! Computes the cache key of an installed system, by hashing every input that can change the installation.
 //!
 //! Passwords and proxies are not hashed. They only decide whether a repository answers, which every build checks anyway.
 
@@ -67,7 +67,7 @@ fn cannot_read(path: &Path) -> String {
     format!("cannot read `{}`", path.display())
 }
 
-/// Hashes a list of values, so that no two lists look the same.
+/// Hashes a list of values. Each value is hashed separately first, so the boundaries between values count.
 #[derive(Default)]
 struct Hasher(blake3::Hasher);
 

@@ -20,9 +20,10 @@ pub(super) struct Keys<'a> {
     pub(super) base: &'a Path,
     /// The files that the recipe places.
     pub(super) files: &'a [PlacedFile],
-    /// Whether a keyring of this computer is used where it is. The root gets that of its mirror from a package.
+    /// Whether an absolute path to a keyring of this computer is left as it is, and not copied into the root.
+    /// True for mirrors: the root gets their keyring from a package.
     pub(super) uses_host_keyrings: bool,
-    /// Whether the root comes from another image, which has keys with numbers already.
+    /// Whether the root comes from another image. That image already has numbered key files, so new ones are named by hash.
     pub(super) has_base: bool,
     /// The keys to place before the installation.
     pub(super) found: Vec<PlacedFile>,
@@ -52,7 +53,7 @@ impl Keys<'_> {
         Ok(format!("deb [{}]{rest}", words.join(" ")))
     }
 
-    /// Returns what to write for the key `name`.
+    /// Returns the `signed-by` value for `name`, a fingerprint or a file. Adds a key that the root needs to `found`.
     fn place(&mut self, name: &str) -> Result<String, String> {
         let digits = name.trim_end_matches('!');
         if digits.len() >= 40 && digits.chars().all(|digit| digit.is_ascii_hexdigit()) {

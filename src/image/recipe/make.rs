@@ -45,7 +45,7 @@ pub struct RecipeOutput {
 pub struct Caching<'a> {
     /// Keeps the installed system.
     pub cache: &'a Cache,
-    /// Whether to start from a system that it has. Otherwise the build replaces that system.
+    /// Whether to start from a cached system. Otherwise the build installs again, and replaces the cached system.
     pub reuse: bool,
     /// Receives the faults of the cache, which never fail a build.
     pub warn: &'a dyn Fn(anyhow::Error),
@@ -96,7 +96,7 @@ pub fn downloads(scratch: &Path) -> PathBuf {
     scratch.join("kernel")
 }
 
-/// A build that has asked the archive.
+/// A prepared build, which has already fetched the state of the apt repositories (the "archive").
 struct Build<'a> {
     /// The recipe, with what apt in the root needs for its sources.
     recipe: Recipe,
@@ -146,7 +146,7 @@ impl<'a> Build<'a> {
         let mut archive = self.install_once(&self.recipe)?;
         let package_pins = package_pins(&self.recipe, &self.scratch.join(SYSTEM))
             .context("cannot read the installed system")?;
-        // apt chooses all packages at once, before the pins of any of them exist.
+        // Installs again if packages ship apt preferences ("pins"): apt chose all packages before those files existed.
         if !package_pins.is_empty() {
             let pinned = Recipe { package_pins, ..self.recipe.clone() };
             hooks::write_uploads(&pinned, &self.proxy, self.scratch)?;
@@ -236,7 +236,7 @@ pub(super) fn check_package(path: &Path, recipe: &Recipe) -> anyhow::Result<()> 
     Ok(())
 }
 
-/// Returns this computer's sources as a file in the newer format, if the build uses them.
+/// Returns this computer's apt sources in deb822 format, if the build uses them.
 fn sources_of_machine(recipe: &Recipe) -> Option<String> {
     if !recipe.mirrors.is_empty() {
         return None;
@@ -268,7 +268,8 @@ fn with_needs_of_sources(recipe: &Recipe, own_sources: Option<&str>) -> anyhow::
     let mut recipe = recipe.clone();
     let own_sources = own_sources.unwrap_or_default();
     let mut lists = mirror_lists::named_in(own_sources)?;
-    // The author of a recipe chooses the packages for the addresses in it, whose archive may lack this one.
+    // Adds `ca-certificates` only for this computer's sources. For the recipe's own sources, its author chooses the
+    // packages, and their archive may lack this one.
     let has_https = |list: &PlacedFile| matches!(&list.content, Content::Bytes(text) if memmem::find(text, b"https://").is_some());
     let needs_certificates = own_sources.contains("https://") || lists.iter().any(has_https);
     if needs_certificates && recipe.variant != "essential" {

@@ -1,4 +1,5 @@
-//! The three runs of `mmdebstrap` for a recipe: their command lines, and their messages.
+//! Builds the command lines of a recipe's three `mmdebstrap` runs, and parses their messages.
+//! `ask` queries the apt repositories, `install` installs the packages, and `customize` applies files and commands.
 
 use std::io::{BufRead, BufReader};
 use std::path::Path;
@@ -50,7 +51,7 @@ pub(super) struct Archive {
 }
 
 impl Archive {
-    /// Takes a `line` of the script. Returns `false` for other messages.
+    /// Records a `line` that `archive-state.sh` printed. Returns `false` for any other line.
     fn read(&mut self, line: &str) -> bool {
         let is_number = |word: &str| word.chars().all(|digit| digit.is_ascii_hexdigit());
         match line.split_once(' ').filter(|(_, value)| is_number(value)) {
@@ -161,7 +162,7 @@ pub(super) fn run(
                 step = next;
                 progress.begin(step.unwrap_or(Step::PackageLists), None);
             }
-            // mmdebstrap announces a hook with all lines of its script, and ends with the root.
+            // Skips the announcement of a hook: mmdebstrap prints the whole script, and then `' exec` and the root's path.
             if in_announcement || line.starts_with("I: running --") && line.contains("-hook in shell: ") {
                 in_announcement = !line.contains("' exec /");
                 continue;

@@ -47,7 +47,7 @@ pub(super) fn archives(etc: &Path) -> Vec<String> {
     archives
 }
 
-/// Returns the entries for `suite` below `etc` as one file in the newer format; `None` if there are none.
+/// Returns the entries for `suite` below `etc` as one file in deb822 format; `None` if there are none.
 /// `components`, unless empty, replaces theirs.
 pub(super) fn of_machine(etc: &Path, suite: &str, components: &[String]) -> Option<String> {
     let wanted = [

@@ -59,7 +59,7 @@ pub(super) fn added(survey: &Survey, modules: Option<&Kernel>) -> anyhow::Result
 
 /// Lists the files of a kernel's module directory by their paths in `target`.
 fn module_files(kernel: &Kernel, target: &str) -> anyhow::Result<Vec<Added>> {
-    // Sorted by path: parents come first, and the index has its place among the rest wherever it is.
+    // Sorted by path: parents come first, and the order does not depend on which directory holds the index files.
     let mut entries = BTreeMap::new();
     for directory in [&kernel.modules, &kernel.index] {
         collect(kernel, directory, target, &mut entries)?;

@@ -1,7 +1,7 @@
 //! Reads an archive several times, and notices if it changes meanwhile.
 //!
-//! The file stays open, so one that is renamed into its place does not count. What another program has unpacked is kept in a
-//! temporary file for the later passes, as long as there is ample room.
+//! The file stays open, so renaming another file over it has no effect. If an external program decompresses the archive,
+//! its output is cached in a temporary file (a "spool") for the later passes, as long as there is ample room.
 
 use std::fs::File;
 use std::io::{self, BufReader, Read, Seek, Write};
@@ -102,7 +102,7 @@ struct Spool {
 }
 
 impl Spool {
-    /// Returns one that takes, with the others, a quarter of the space at most: the directory may be in memory.
+    /// Creates a spool. All spools together use at most a quarter of the free space, because the directory may be in RAM.
     fn new(total: &'static AtomicU64) -> Option<Self> {
         let file = tempfile::tempfile().ok()?;
         let space = nix::sys::statvfs::fstatvfs(&file).ok()?;
@@ -161,7 +161,7 @@ impl Archive<'_> {
     /// Checks the end of the archive, and that this pass has seen the same bytes as the first.
     pub(super) fn finish(mut self) -> anyhow::Result<()> {
         let file = self.file;
-        // The caller has better words for a file without members.
+        // The caller gives a better error for a file without members.
         let end = if file.needs_end && self.count > 0 { self.reader.check_end() } else { Ok(()) };
         let mut rest = self.reader.into_inner();
         io::copy(&mut rest, &mut io::sink()).with_context(|| file.unreadable())?;

@@ -25,7 +25,7 @@ const LINKED: [(&str, u32); 6] =
     [("root", 0o700), ("home", 0o755), ("opt", 0o755), ("srv", 0o755), ("mnt", 0o755), ("usr/local", 0o755)];
 
 impl Root {
-    /// Returns a sentence about masked units that a machine needs. Somebody may have meant it, so they stay masked.
+    /// Returns a sentence about masked units that a machine needs. They stay masked, because that may be intentional.
     pub(crate) fn mask_note(&self) -> Option<String> {
         let members: HashMap<_, _> = self.members().collect();
         let is_masked = |unit: &&str| {

@@ -16,7 +16,7 @@ use crate::tar::{Kind, TarError};
 /// A layer, and the number of a member in it.
 type Place = (usize, usize);
 
-/// What a build needs of a file. If it has several names, the last of these counts.
+/// How much of a file's content a build needs. If the file has several names, the greatest need counts.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 enum Need {
     Nothing,
@@ -31,6 +31,7 @@ enum Need {
 pub(super) struct Contents<'a> {
     /// The directory for the parts of kernels, if they are wanted.
     kernels: Option<&'a TempDir>,
+    /// The need that has already been satisfied for each member.
     met: HashMap<Place, Need>,
     pub(super) findings: HashMap<Place, Finding>,
     pub(super) texts: HashMap<Place, Vec<u8>>,
@@ -90,7 +91,7 @@ impl<'a> Contents<'a> {
         Ok(())
     }
 
-    /// Reads those `archives` again that have a file which matters only under the name of a later hard link.
+    /// Rereads the `archives` for files that are needed only under the name of a later hard link.
     ///
     /// In a bootc image every file is such a link to an object.
     pub(super) fn take_linked(&mut self, archives: &[ArchiveFile], plan: &Plan) -> anyhow::Result<()> {

@@ -7,7 +7,7 @@ use crate::tar::{Kind, Member, attributes};
 
 /// Most paths in one sentence.
 const MAX_NAMED: usize = 10;
-/// systemd sets the lists of this directory at each boot.
+/// systemd sets the access control lists of this directory at each boot, so dropping them needs no note.
 const JOURNAL: &[u8] = b"var/log/journal";
 
 impl Root {
@@ -43,7 +43,7 @@ impl Root {
         notes
     }
 
-    /// Whether a member marks what a layer of an overlay deletes.
+    /// Whether a member is an overlayfs whiteout or opaque directory, which deletes files of a lower layer.
     fn is_overlay_mark(&self, path: &[u8], member: &Member) -> bool {
         // Some tools leave the marks of their own overlay in a container image. They mean nothing there.
         let may_be_store = !matches!(self.source, RootSource::Layers { .. }) || path.starts_with(b"var/");

@@ -1,4 +1,4 @@
-//! Gives the users and groups of a root the ids that they have in an earlier one.
+//! Gives the users and groups of a root the uids and gids that they have in an earlier version's root.
 
 use std::collections::HashMap;
 
@@ -13,12 +13,12 @@ use crate::tar::{Kind, Member};
 pub(super) struct AccountFile {
     /// The usual name of the file, such as `etc/passwd`.
     pub(super) name: Vec<u8>,
-    /// All names of the file. Any of them may come with the content.
+    /// The hard-linked names of the file. The tar entry with the content may have any of these names.
     pub(super) names: Vec<Vec<u8>>,
     pub(super) text: Vec<u8>,
 }
 
-/// What changes while a root is packed.
+/// The new owners and the rewritten account files that packing applies to a root.
 #[derive(Debug)]
 pub(super) struct NewIds {
     renumbering: Renumbering,
@@ -53,7 +53,7 @@ pub(super) fn of_directory(root: &RootDir, found: &[Member]) -> Vec<AccountFile>
 }
 
 impl Root {
-    /// Packs it with the ids of the `earlier` accounts. Returns what that changes.
+    /// Makes a later `pack` use the uids and gids of the `earlier` accounts. Returns the ids that will change.
     pub(crate) fn keep_ids(&mut self, earlier: &Accounts) -> anyhow::Result<Vec<IdChange>> {
         let files = &self.account_files;
         let read =

@@ -1,4 +1,4 @@
-//! Passes the members of a root to the [`Packer`], with their new owners and labels.
+//! Passes the members (tar entries) of a root to the squashfs [`Packer`], with their new owners and SELinux labels.
 
 use std::fs::File;
 use std::io::{self, Write};
@@ -38,7 +38,7 @@ pub(super) struct Stream<'a> {
     settings: Settings<'a>,
     /// Whether the last member was written with new content, in place of its own.
     is_replaced: bool,
-    /// An error of writing content. The callers that copy would report it as one of reading.
+    /// A write error, saved here because callers that copy into the stream would report it as a read error.
     failure: Option<io::Error>,
 }
 
@@ -68,7 +68,8 @@ impl Stream<'_> {
         let mut attributes = attributes(&member.records);
         attributes.retain(|name, _| rules::keeps_attribute(name));
         if !matches!(member.kind, Kind::File | Kind::Directory) {
-            // Linux allows them nowhere else (xattr(7)), so the first stage could not unpack the root.
+            // Linux allows `user.` attributes only on files and directories (xattr(7)).
+            // With one elsewhere, the first stage could not unpack the root.
             attributes.retain(|name, _| !name.starts_with(b"user."));
         }
         self.packer.add(&Entry {

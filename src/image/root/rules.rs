@@ -20,7 +20,7 @@ const IDENTITY: [&str; 5] = [
 /// Prefixes of the paths of such files.
 const IDENTITY_PREFIXES: [&str; 2] = ["etc/ssh/ssh_host_", "etc/dropbear/dropbear_"];
 
-/// The logins during the build. These files have a place for each user id, so a large id makes them terabytes long.
+/// Records of logins during the build. These files are indexed by uid, so a large uid makes them terabytes long.
 const LOGIN_RECORDS: [&str; 3] = ["var/log/lastlog", "var/log/faillog", "var/log/tallylog"];
 
 /// The objects of a bootc image. Its files are hard links to them, and only bootc's own installation reads them.

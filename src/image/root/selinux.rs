@@ -1,4 +1,4 @@
-//! Labels the members of a root by that root's own SELinux policy.
+//! Labels the members (tar entries) of a root by that root's own SELinux policy.
 //!
 //! Container images and recipes have no labels, and a directory has those of the computer that it is on. So labels of
 //! the source never count: the result depends on the policy alone, and needs no privileges.
@@ -24,7 +24,7 @@ pub(super) struct Policy {
     /// Whether the compiled policy exists.
     is_installed: bool,
     contexts: Option<FileContexts>,
-    /// All names of the files that have several, by each of these.
+    /// Maps each name of a hard-linked file to all names of that file.
     links: HashMap<Vec<u8>, Vec<Vec<u8>>>,
 }
 

@@ -29,9 +29,9 @@ pub(super) struct Survey {
     pub(super) module_paths: BTreeSet<String>,
     /// Which directories the root has, of those that matter here.
     pub(super) directories: BTreeSet<String>,
-    /// A file that is in the place of such a directory.
+    /// A file that is in the place of a needed mount point (`rules::NEEDED`).
     pub(super) in_the_way: Option<String>,
-    /// The programs that reveal its architecture: their paths, and the machines that they are for.
+    /// The programs that reveal the root's architecture: the path and the ELF machine type of each.
     pub(super) programs: Vec<(String, Machine)>,
     /// Files that look secret.
     pub(super) secrets: Vec<Secret>,
@@ -91,7 +91,7 @@ impl Survey {
 /// What the first bytes of a file show.
 #[derive(Debug, Clone)]
 pub(super) enum Finding {
-    /// The path of a program, and the machine that it is for.
+    /// The path of a program, and its ELF machine type.
     Program(String, Machine),
     Secret(Secret),
 }

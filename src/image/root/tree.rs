@@ -1,6 +1,6 @@
 //! Lays the layers of a container image over each other; a plain tar is a single layer.
 //!
-//! Owns which member of which layer ends up at which names; holds no file's content. Layers are applied as container
+//! Decides which member (tar entry) of which layer ends up at which paths; holds no content. Layers are applied as container
 //! runtimes do it (OCI image specification, "Image Layer Filesystem Changeset"): `.wh.NAME` removes NAME from the
 //! layers below, `.wh..wh..opq` removes everything that these have in its directory, a directory keeps its contents,
 //! and anything else replaces what was there. Symbolic links above a member are followed as if the root was `/`, so
@@ -26,7 +26,7 @@ const OPAQUE: &[u8] = b".wh..wh..opq";
 pub(super) struct Tree {
     entries: BTreeMap<Vec<u8>, Entry>,
     nodes: Vec<Node>,
-    /// The directories above members that had no member of their own then. They stay when their content is removed.
+    /// Parent directories that had no tar entry of their own when a file was added below them. They stay even if emptied.
     implied: BTreeSet<Vec<u8>>,
 }
 
@@ -152,7 +152,7 @@ impl Tree {
         plan
     }
 
-    /// Follows the symbolic links above `path`, which belongs to `member`.
+    /// Resolves the symbolic links in the parent directories of `path`. `member` is the name for errors.
     fn real(&self, path: &[u8], member: &[u8]) -> Result<Vec<u8>, TarError> {
         let mut open: Vec<&[u8]> = parts(path).collect();
         open.reverse();

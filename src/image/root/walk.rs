@@ -40,7 +40,8 @@ struct Stamp {
     changed: Duration,
 }
 
-/// The state of a directory. If no file differs in a later one, all were in that state at one moment.
+/// The metadata of all files below a directory, to detect changes.
+/// If a later snapshot is equal, all files were in this state at the same moment.
 #[derive(Debug)]
 pub(crate) struct Snapshot {
     root: PathBuf,
@@ -49,7 +50,7 @@ pub(crate) struct Snapshot {
 }
 
 impl Snapshot {
-    /// Takes that of `directory`.
+    /// Takes a snapshot of `directory`.
     pub(crate) fn of(directory: &Path) -> anyhow::Result<Self> {
         Ok(walk(directory, Path::new(""))?.1)
     }
@@ -78,6 +79,7 @@ pub(super) fn walk(root: &Path, skip: &Path) -> anyhow::Result<(Listing, Snapsho
     };
     walk.directory(b"")?;
     let now = SystemTime::UNIX_EPOCH.elapsed().unwrap_or_default();
+    // Waits out the current clock tick, so that any later change gets a different ctime.
     if walk.stamps.iter().any(|stamp| stamp.changed + TICK > now) {
         std::thread::sleep(TICK);
     }
@@ -229,7 +231,7 @@ pub(super) fn copy_exactly(path: &Path, size: u64, out: &mut impl io::Write) -> 
     Ok(())
 }
 
-/// Reads the extended attributes of a file as records of a tar: those that an image keeps, or must name.
+/// Reads a file's extended attributes as pax records. Returns only those that an image keeps or whose loss is reported.
 fn attributes(path: &Path) -> io::Result<Vec<u8>> {
     let matters = |name: &[u8]| {
         rules::keeps_attribute(name) || acl::ATTRIBUTES.contains(&name) || name == rules::OPAQUE

@@ -284,7 +284,7 @@ impl Keys {
         self.sign_update(Role::Kek, "dbx", &[Entry::Hash(*hash.as_bytes())])
     }
 
-    /// Signs an update of `variable`. That of `dbx` adds to it, and all others replace their variables.
+    /// Signs an update of the UEFI `variable`. An update of `dbx` appends, and any other update replaces the variable.
     fn sign_update(&self, signer: Role, variable: &str, entries: &[Entry]) -> anyhow::Result<Vec<u8>> {
         let key =
             self.kek.clone().filter(|_| signer == Role::Kek).unwrap_or_else(|| self.file(signer, "key"));
@@ -294,7 +294,7 @@ impl Keys {
             key.display()
         );
         let certificate = self.require(self.file(signer, "crt"))?;
-        // sign-efi-sig-list does not compare them, and only the firmware would refuse the result.
+        // sign-efi-sig-list does not check that key and certificate match, and only the firmware would refuse the result.
         let public = OPENSSL
             .filter(&["pkey", "-pubout"], &key)
             .with_context(|| format!("cannot read {}", key.display()))?;

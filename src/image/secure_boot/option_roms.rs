@@ -42,7 +42,7 @@ pub fn read(path: &Path) -> anyhow::Result<Vec<Entry>> {
 fn hashes(text: &str) -> anyhow::Result<Vec<Entry>> {
     let mut entries = Vec::new();
     for (number, line) in (1..).zip(text.replace("\r\n", "\n").split(['\n', '\r'])) {
-        // The last word, so that lines can be copied from a machine's console.
+        // The hash is the last word of a line, so that whole lines can be copied from a machine's console.
         let content = line.split('#').next().unwrap_or_default();
         let mut words = content.split(|letter: char| !letter.is_ascii_graphic());
         let Some(word) = words.rfind(|word| !word.is_empty()) else { continue };
