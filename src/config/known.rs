@@ -1,7 +1,7 @@
 //! Decides whether a machine is known to the fabric. Does no I/O.
 //!
 //! A machine is known if the configuration lists it, or if an operator has accepted its MAC address once.
-//! `strangers = "yes"` makes every machine known.
+//! `strangers = "yes"` (a stranger is an unknown host) makes every machine known.
 
 use fabric::heads::Heads;
 use linux::mac::Mac;
@@ -12,7 +12,7 @@ use crate::configuration::Configuration;
 /// The prefix of the heads that accept machines.
 pub const HEAD: &str = "accepted/";
 
-/// Returns the name of the head that has a target while the machine with this MAC address is accepted.
+/// Returns the name of the head that accepts this MAC address. Withdrawing the acceptance clears the head's target.
 pub fn head(mac: Mac) -> String {
     format!("{HEAD}{mac}")
 }

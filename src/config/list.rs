@@ -5,11 +5,11 @@
 //! member hands a key to the machine that [claims](model::identity::claim) it. To other nodes these are ordinary
 //! members.
 //!
-//! `NAME.listed` is apart from `NAME`, so that switching the list on takes no running machine's membership. A revoked
-//! `NAME` closes the list for that machine, until an operator admits it again.
+//! `NAME.listed` is a separate membership from `NAME`, so switching the list on replaces no running machine's membership.
+//! If `NAME` is revoked, the list does not admit that machine either, until an operator admits it again.
 //!
-//! A revoked key never returns. The key of a machine that only a configuration has dropped [does](Secret::restored), so
-//! that the right files undo the wrong ones.
+//! A revoked key is never valid again. But a machine that was only removed from the configuration gets its old key
+//! [back](Secret::restored) when it is listed again, so that an operator can undo a wrong configuration.
 
 use std::collections::{BTreeMap, BTreeSet, HashSet};
 
@@ -47,7 +47,7 @@ pub fn is_revoked(heads: &Heads, machine: &str) -> bool {
     heads.is_withdrawn(&Head::member(&machine.to_ascii_lowercase()))
 }
 
-/// Returns the machines that the list can admit: those with a MAC address, a UUID, and room for the suffix.
+/// Returns the machines that the list can admit. Each needs a MAC address, a UUID, and a name short enough for `.listed`.
 pub fn machines(configuration: &Configuration) -> BTreeSet<&str> {
     let with_mac: HashSet<&str> = configuration.by_hardware().map(|(_, name)| name).collect();
     let with_uuid = configuration.by_uuid().map(|(_, name)| name);
@@ -70,7 +70,7 @@ pub fn hardware(configuration: &Configuration) -> BTreeMap<String, BTreeSet<Vec<
     all
 }
 
-/// Returns the machines that both configurations admit by their lists, and for which `next` has none of the earlier UUIDs.
+/// Returns the machines that both configurations admit by list, but whose UUIDs all differ in `next`.
 pub fn with_other_uuids<'a>(now: &Configuration, next: &'a Configuration) -> BTreeSet<&'a str> {
     if !now.admits_listed() || !next.admits_listed() {
         return BTreeSet::new();
@@ -89,6 +89,7 @@ pub fn with_other_uuids<'a>(now: &Configuration, next: &'a Configuration) -> BTr
 
 /// Returns the generation from which the key of a membership derives.
 pub fn key_generation(KnownHead { head, basis, .. }: &KnownHead) -> u64 {
+    // A membership that was signed again has its first generation in `basis.number`.
     if basis.number == 0 { head.generation } else { basis.number }
 }
 
@@ -131,8 +132,10 @@ impl Secret {
         self.key(&head.name, key_generation(known)).ok().filter(|key| head.target == Some(key.node_id().0))
     }
 
-    /// Returns the key that `member` had until a configuration dropped it, with the generation from which it derives.
-    /// That configuration has left this generation in the withdrawal. A revocation leaves none.
+    /// Returns the node ID that `member` had until a configuration dropped it, and its key's generation.
+    ///
+    /// `config set` records that generation in `basis.number` of the head that withdraws the membership.
+    /// A revocation records none, so the result is `None` for a revoked member.
     pub fn restored(&self, heads: &Heads, member: &str) -> Option<(NodeId, u64)> {
         let KnownHead { head, basis, .. } = heads.get(&Head::member(member))?;
         if head.target.is_some() || basis.number == 0 {
@@ -158,7 +161,9 @@ impl Secret {
     }
 }
 
-/// Returns the heads that make the memberships match the list of `configuration`. Without a `secret` none remains.
+/// Returns the heads that make the memberships match the list of `configuration`.
+///
+/// Without a `secret`, the heads withdraw every `NAME.listed`.
 pub fn changes(
     heads: &Heads,
     configuration: &Configuration,
@@ -182,7 +187,7 @@ pub fn changes(
     Ok(changes)
 }
 
-/// What a node knows when it decides about a claim.
+/// The state with which a node decides a claim, which is a booting machine's request for its key.
 pub struct Gate<'a> {
     /// The fabric.
     pub trust_root: TrustRoot,

@@ -53,7 +53,7 @@ pub struct BootNetwork {
     /// The other routes of the lease.
     #[serde(default)]
     pub routes: BTreeSet<Route>,
-    /// The MTU of a site's lease.
+    /// The MTU in a lease from the site's own DHCP server.
     #[serde(default)]
     pub mtu: Option<u32>,
 }
@@ -69,7 +69,7 @@ impl BootNetwork {
         self.addresses().iter().all(|address| link.addresses.contains(address))
     }
 
-    /// Returns the network without any configuration.
+    /// Returns the interfaces of a machine without `network` settings: the boot NIC, and any boot VLAN.
     pub fn links(&self) -> Links {
         let mut links = BTreeMap::from([(self.port.clone(), Link::port())]);
         let name = self.boot_network(&mut links, self.port.clone());
@@ -77,7 +77,9 @@ impl BootNetwork {
         links
     }
 
-    /// Returns the interface of the boot network, if `top` carries the boot NIC's traffic. Adds a missing VLAN to `links`.
+    /// Returns the interface that is in the boot network. Adds the boot VLAN to `links` if it is missing.
+    ///
+    /// `top` is the boot NIC, or the topmost bond or bridge above it.
     fn boot_network(&self, links: &mut Links, top: String) -> String {
         let Some(id) = self.vlan else { return top };
         let mtu = links.get(&top).map(|link| link.mtu);

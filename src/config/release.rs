@@ -1,4 +1,6 @@
-//! Finds the release that the name of an image stands for. Which one a machine boots is decided in `operator::choice`.
+//! Resolves an image name like `base` or `base@2` to a release: the object of one version for one architecture.
+//!
+//! `operator::choice` decides which release a machine boots.
 
 use std::collections::BTreeSet;
 

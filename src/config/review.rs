@@ -1,5 +1,8 @@
 //! Checks a configuration before an operator signs it.
 //!
+//! A *layer* is the settings of one section: `[all]`, `[os]`, `[group]` or `[node]`. A machine gets its layers merged.
+//! Machines with the same layers and image form a *kind*, so most checks run once per kind and not once per machine.
+//!
 //! | module | checks |
 //! |---|---|
 //! | this one | images that do not exist, kernel arguments without effect, entries without content |
@@ -133,7 +136,7 @@ impl Findings {
     }
 }
 
-/// Machines that get the same system, but for their `vars` and their network.
+/// Machines that get the same system settings, apart from their `vars` and their network.
 #[derive(Debug, Clone)]
 struct Kind<'a> {
     /// The machines' names. `None` stands for unlisted machines.
@@ -141,7 +144,7 @@ struct Kind<'a> {
 }
 
 impl<'a> Kind<'a> {
-    /// Returns the machine that stands for all.
+    /// Returns the machine that represents this kind in the checks; `None` for unlisted machines.
     fn first(&self) -> Option<&'a str> {
         self.machines.first().copied().flatten()
     }
@@ -152,7 +155,7 @@ impl<'a> Kind<'a> {
         std::iter::once("").chain(groups).chain(self.first()).collect()
     }
 
-    /// Sorts the machines by their kernel arguments, which may differ within a kind.
+    /// Groups the machines by their kernel arguments, which may differ within a kind.
     fn by_kernel_args(&self, configuration: &'a Configuration) -> BTreeMap<&'a str, Self> {
         let mut sorted = BTreeMap::new();
         for machine in &self.machines {
@@ -361,7 +364,7 @@ fn for_machines<'a>(problem: Problem, machines: impl IntoIterator<Item = Option<
     Problem { why: format!("{} (for {who})", problem.why), ..problem }
 }
 
-/// Returns the entries that are not removed.
+/// Returns the entries, without those that are set to `false` to remove an inherited one.
 fn present<K, T>(entries: &Entries<K, T>) -> impl Iterator<Item = (&K, &T)> {
     entries.iter().filter_map(|(name, entry)| match entry {
         Entry::Is(entry) => Some((name, entry)),
@@ -408,7 +411,7 @@ fn drop_consequences(problems: &mut Vec<Problem>, causes: &[Problem]) {
     });
 }
 
-/// Checks the fields as they are written.
+/// Checks the fields of each section by themselves, before the layers are merged.
 fn of_fields(texts: &Texts<'_>, written: &Written, checks: &Checks<'_>) -> Vec<Problem> {
     let Written { all, groups, nodes, systems, .. } = written;
     let mut problems = Vec::new();

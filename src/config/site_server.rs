@@ -139,7 +139,8 @@ fn is_word_of_dnsmasq(name: &str) -> bool {
 
 /// Returns the declarations of each NIC. Their names have the MAC address, so that they differ from all others.
 ///
-/// A machine gets one without an address too. dhcpd uses only that for the DHCPINFORM in which a node asks for the boot file.
+/// A machine also gets a declaration without an address. When a node asks for the boot file with a DHCPINFORM, dhcpd uses
+/// only that one.
 fn for_dhcpd(host: &Host<'_>) -> Vec<String> {
     let file = if host.is_machine { r#" filename "";"# } else { "" };
     let mut declarations = Vec::new();

@@ -1,6 +1,6 @@
 //! Maps other tools' names for fields and commands to bootfabric's, for hints in error messages.
 //!
-//! Error messages ask these tables before they look for a similar name: `ip` is two letters away from `ntp`.
+//! These tables take precedence over the search for a similar spelling, which would suggest `ntp` for `ip`.
 
 /// The table in which a field stands.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -17,7 +17,7 @@ use Table::{Entry, Layer, Subnet};
 /// The fields whose entries are tables.
 pub(crate) const WITH_ENTRIES: [&str; 6] = ["files", "users", "mounts", "units", "network", "bmc"];
 
-/// Words are in lower case, with `-` for `_`.
+/// For each table: other tools' field names, in lower case and with `-` for `_`, and the hint to print.
 const FIELDS: &[(Table, &[&str], &str)] = &[
     (
         Layer,

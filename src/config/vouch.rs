@@ -52,7 +52,9 @@ pub struct Gate<'a> {
     pub configuration: &'a Configuration,
 }
 
-/// Checks that a `request` from `source` comes from root on a machine that is booting, by its last `sighting`.
+/// Checks that a `request` from `source` comes from root on a machine that is booting.
+///
+/// A privileged source port shows that root sent it. `sighting` is the last boot step that nodes have seen of the machine.
 ///
 /// # Errors
 /// The condition that does not hold.
@@ -76,7 +78,7 @@ pub fn check_boot(
         Some(BootObservation::Unaddressed) => None,
     };
     let address = source.address.ok_or(Refusal::OtherAddress)?;
-    // A first stage that no boot script has given an address asks DHCP itself, and may get another one.
+    // If the boot script passes no address, the first stage runs DHCP itself, and may get another one than the firmware.
     let is_its_own = taken == Some(address) || source.holder == Some(request.mac) || fixed == Some(address);
     if is_its_own { Ok(()) } else { Err(Refusal::OtherAddress) }
 }

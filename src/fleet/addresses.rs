@@ -1,6 +1,6 @@
 //! Compares the addresses that machines and devices have with those of the configuration.
 //!
-//! A difference is derived from what is known now, so it ends by itself.
+//! A device is a switch, a PDU or a BMC. Differences are not stored but derived from the current state, so they clear themselves.
 
 use std::collections::{BTreeMap, HashMap, HashSet};
 use std::net::Ipv4Addr;
@@ -14,7 +14,7 @@ pub use crate::facts::{Difference, Reason};
 
 /// The note of a machine that has a difference.
 pub(crate) const NOTE: &str = "got a wrong address";
-/// Most differences that the overview lists. Beside a site's server, every machine may have one.
+/// Most differences that the overview lists. If the site's own DHCP server assigns addresses, every machine may differ.
 pub(crate) const MAX_LISTED: usize = 50;
 
 impl Reason {
@@ -50,7 +50,7 @@ impl Reason {
 pub struct Observed {
     /// The fabric's leases.
     pub leases: BTreeMap<ClientKey, Ipv4Addr>,
-    /// The devices that have one of them, by name.
+    /// The devices that have a lease from the fabric, by name.
     pub leased_devices: BTreeMap<String, (ClientKey, Ipv4Addr)>,
     /// The addresses that devices have requested from other servers, by name.
     pub other_devices: BTreeMap<String, (ClientKey, Ipv4Addr)>,
@@ -137,7 +137,7 @@ fn describe(machine: &MachineStatus) -> String {
 fn devices<'a>(configuration: &'a Configuration, observed: &'a Observed) -> impl Iterator<Item = Host<'a>> {
     configuration.devices().map(|(name, configured)| {
         let leased = observed.leased_devices.get(name);
-        // After a change of servers both may be known. The server that assigns addresses now has the later one.
+        // After a switch of DHCP servers, an address from each may be known. Prefer that of the server in charge.
         let other = observed.other_devices.get(name).filter(|_| observed.is_proxy || leased.is_none());
         Host {
             name,

@@ -1,6 +1,7 @@
 //! Assesses the status of a machine. This is the only place that decides whether something is wrong with it, and what.
 //!
-//! Its state, its note, its explanation, and what the plans of commands know about it all follow from the `Finding`.
+//! The result is a `Finding`. The machine's state, its one-line note, the output of `explain` and the input of the commands'
+//! planners are all derived from that.
 
 mod config;
 mod plans;
@@ -31,7 +32,7 @@ const SILENT_KERNEL: u64 = 240;
 const TOO_LONG: u64 = 900;
 /// Seconds that the firmware of a server may take until it asks for an address.
 const FIRMWARE: u64 = 900;
-/// Seconds for which a node may be missing while its machine boots: its service takes over, or news are on their way.
+/// Seconds for which a booting machine's node may be offline: the system's service takes over, or an update is in transit.
 const GRACE: u64 = 10;
 /// Seconds after the start of a machine's init in which its service takes over.
 const JUST_BOOTED: u64 = 120;
@@ -119,10 +120,10 @@ pub(crate) enum Finding<'a> {
     StuckInRollout(&'a RolloutStatus, &'a RolloutMachine),
 }
 
-/// Makes the findings of one moment.
+/// Assesses machines against one snapshot of the facts.
 pub(crate) struct Findings<'a> {
     generation: u64,
-    /// The waves that began with the active configuration.
+    /// The rollout of a candidate configuration in waves, if that candidate is based on the active configuration.
     waves: Option<&'a Rollout>,
     /// The newest rollout that has each machine, by its MAC address.
     rollouts: HashMap<&'a str, (&'a RolloutStatus, &'a RolloutMachine)>,
@@ -170,7 +171,7 @@ impl<'a> Findings<'a> {
         self.rollouts.get(machine.id.as_str()).is_some_and(|(status, step)| status.is_pending(step))
     }
 
-    /// Assesses a machine. One for which a rollout waits in vain needs a person, whatever else it does.
+    /// Assesses a machine. If a rollout is stuck on the machine, it needs a person even if it otherwise looks fine.
     pub(crate) fn of(&self, machine: &'a MachineStatus) -> Finding<'a> {
         let found = self.marked(machine);
         match self.rollouts.get(machine.id.as_str()) {
@@ -286,7 +287,7 @@ fn admission(machine: &MachineStatus) -> Option<Finding<'_>> {
 /// Returns the finding of a machine for which no boot stage is on record.
 fn unseen(machine: &MachineStatus) -> Finding<'_> {
     if machine.foreign_image.is_some() {
-        // No node renews the state of such a machine, so it expires.
+        // Such a machine runs no node that could renew its state record, so the record expires.
         Finding::Foreign
     } else if machine.offline_for.is_some() {
         Finding::Down
@@ -314,6 +315,7 @@ pub(crate) fn is_busy(machine: &MachineStatus) -> bool {
     machine.failure.as_ref().is_some_and(|failure| failure.is_delay() && failure.stage() == machine.stage)
 }
 
+/// Assesses a machine whose boot has reached `stage`, but not `Running`.
 fn boot(machine: &MachineStatus, stage: BootStage) -> Finding<'_> {
     if machine.has(&Condition::OtherArch) {
         return Finding::OtherArch;
@@ -344,6 +346,7 @@ fn boot(machine: &MachineStatus, stage: BootStage) -> Finding<'_> {
     Finding::Booting(gap, pace)
 }
 
+/// Returns the step that should come next in the machine's boot.
 fn gap(machine: &MachineStatus, stage: BootStage) -> MissingStep {
     match (stage, machine.last) {
         (BootStage::Dhcp, _) if machine.other_file.is_some() => MissingStep::OtherFile,
@@ -411,7 +414,7 @@ impl<'a> Finding<'a> {
         )
     }
 
-    /// Returns for how long this has been so; `None` if that is not known.
+    /// Returns for how many seconds the machine has been in this state; `None` if that is not known.
     pub(crate) fn seconds(&self, machine: &MachineStatus) -> Option<u64> {
         match self {
             _ if self.has_no_beginning() => None,

@@ -48,7 +48,7 @@ pub(crate) fn lines(all: &[Unbootable]) -> Vec<String> {
     section(all.iter().map(|unbootable| (unbootable.names.clone(), unbootable.note.as_str())))
 }
 
-/// Returns that section for some `machines`.
+/// Returns the section "after a power failure" of `status` for only these `machines`.
 pub fn lines_of(machines: &[&super::Machine]) -> Vec<String> {
     let mut by_note = BTreeMap::<&str, Vec<&super::Machine>>::new();
     for machine in machines.iter().filter(|machine| !machine.cold_start.is_empty()) {

@@ -1,4 +1,6 @@
-//! Where machines got their roots, summed up to a size that a person can read.
+//! Summarizes from which nodes machines have downloaded their roots.
+//!
+//! To keep the summary small, senders and receivers are grouped into *parts*: single machines, racks, or ranges of either.
 
 use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::net::Ipv4Addr;

@@ -139,7 +139,7 @@ fn explanation(facts: &Facts, machine: &MachineStatus) -> Explanation {
     } else if matches!(finding, Finding::Unseen) {
         unknown_hosts::add_cause(&mut explanation.causes, machine, facts);
     }
-    // Nodes have offered the machine no boot file, which leaves no room for guesses.
+    // Without a loader for its firmware, the machine gets no boot file. That cause is certain, so drop the guesses.
     let lacks_loader = |obstacle: &BootObstacle| matches!(obstacle, BootObstacle::NoLoader { class, .. } if machine.class.as_ref() == Some(class));
     if matches!(finding, Finding::Booting(..)) && machine.boot_obstacles().any(lacks_loader) {
         explanation.causes.clear();
@@ -154,7 +154,7 @@ fn explanation(facts: &Facts, machine: &MachineStatus) -> Explanation {
     }
     explanation.causes.splice(..0, change);
     explanation.causes.extend(withheld::cause(machine));
-    // These come first, because no other remedy helps while they last.
+    // Boot obstacles come first, because no other remedy helps while they last.
     let is_known = |obstacle: &&BootObstacle| match obstacle {
         // The causes of the finding cover these already.
         BootObstacle::NoBootServer | BootObstacle::DhcpStopped => !machine.online,
@@ -171,6 +171,7 @@ fn explanation(facts: &Facts, machine: &MachineStatus) -> Explanation {
     explanation
 }
 
+/// Returns the value of `Explanation::gap`.
 fn gap_keyword(finding: &Finding<'_>) -> String {
     let word = match finding {
         Finding::Operator

@@ -35,7 +35,7 @@ pub struct Facts {
     pub fabric: String,
     /// Name of the node.
     pub node: String,
-    /// The URLs of some other nodes that serve the page.
+    /// The URLs of some other nodes that serve the status web page.
     pub others: Vec<String>,
     /// Generation of the settings.
     pub generation: u64,
@@ -86,7 +86,7 @@ pub struct DhcpFacts {
     pub pool_full: bool,
     /// Another server assigns the addresses.
     pub proxy: bool,
-    /// Machines ask for addresses, and get none from that server.
+    /// Machines ask for addresses, and get none from the site's DHCP server.
     pub waits_for_site: bool,
     /// Another server gives addresses, and the nodes do not yield to it.
     pub rival: Option<std::net::Ipv4Addr>,

@@ -1,4 +1,7 @@
-//! Remembers when each part of the model last changed, so that a reader gets only what is new to it.
+//! A change feed of the fleet's model: a client sends the cursor of its last answer, and gets only what has changed since.
+//!
+//! Each update that changes something raises the feed's revision. Each machine, event and the overview is stored with the
+//! revision of its last change.
 
 use std::collections::{BTreeMap, HashMap, VecDeque};
 use std::fmt;
@@ -148,7 +151,7 @@ impl Feed {
         self.machines.iter().map(|(_, machine)| machine).collect()
     }
 
-    /// Takes new facts.
+    /// Rebuilds the model from new `facts`, and records what has changed.
     pub fn update(&mut self, facts: Facts) {
         let next = self.cursor.revision + 1;
         let before = std::mem::take(&mut self.machines);
@@ -198,7 +201,9 @@ impl Feed {
         self.facts = facts;
     }
 
-    /// Returns the events of the machines at the places `changed`, each with whether it was known before, and the node's new ones; oldest first.
+    /// Returns the events for the `changed` machines and for the node's new notices, oldest first.
+    ///
+    /// Each element of `changed` is an index into `self.machines`, and whether the node had heard from that machine before.
     fn new_events(&self, changed: &[(usize, bool)], facts: &Facts) -> Vec<FeedEvent> {
         let is_first = self.cursor.revision == 0;
         let is_watched = !is_first && facts.now.abs_diff(self.facts.now) <= WATCHED;
@@ -272,7 +277,7 @@ impl Feed {
     }
 }
 
-/// Whether a node has not yet heard from a machine, or has its state and has never seen its node.
+/// Whether a machine is new to this node. Either it is unseen, or this node has its state record but never saw its node online.
 fn is_first_news(machine: &Machine) -> bool {
     machine.state == State::Unseen || machine.state == State::Down && machine.began.is_none()
 }
@@ -287,7 +292,7 @@ fn event_text(machine: &Machine) -> Option<&str> {
         State::Upgrading => Some("left service for a rollout"),
         State::Off => Some("went off on purpose"),
         State::Repair => Some("went into repair"),
-        // Only the configuration says so.
+        // No node has seen it boot: the state comes only from the configuration.
         State::Foreign if machine.began.is_none() => None,
         State::Foreign => Some("started a foreign image"),
         State::Failed | State::Silent | State::Down | State::Waiting | State::Misconfigured => {

@@ -57,7 +57,7 @@ pub struct Count {
     pub copies: usize,
     /// How many of these nodes are operators' computers.
     pub of_operators: usize,
-    /// Whether there may be more: shares, or copies on nodes that do not report them.
+    /// Whether the count may be too low, because of shares, or copies on nodes that do not report them.
     pub is_open: bool,
 }
 

@@ -1,6 +1,7 @@
 //! The model of the whole fabric: the state of each machine, what needs a person, and why. No I/O and no clock.
 //!
-//! The page, `/fleet.json`, `status`, `config status`, `rollout status`, `explain` and the metrics all show this model, so they always agree.
+//! The status web page, `/fleet.json`, `status`, `config status`, `rollout status`, `explain` and the metrics all show this
+//! model, so they always agree.
 //!
 //! | module | owns |
 //! |---|---|
@@ -171,8 +172,8 @@ pub struct Machine {
     /// How much of its root it has downloaded, until that is complete.
     #[serde(default, skip_serializing_if = "is_default")]
     pub percent: u8,
-    /// A few words that are equal for machines in the same situation. If it needs a person, they are in the past
-    /// tense, so that they fit one name or many.
+    /// A short phrase that is equal for machines in the same situation. If the machine needs a person, the phrase is in the
+    /// past tense, so that it can follow one name or many.
     #[serde(default, skip_serializing_if = "is_default")]
     pub note: String,
     /// The error in the machine's own words.
@@ -269,7 +270,7 @@ impl Machine {
         self.mark.as_ref().is_some_and(|mark| mark.kind != Kind::On)
     }
 
-    /// Whether somebody must act. An operator's computer keeps its state then, and gets a note.
+    /// Whether somebody must act. An operator's computer always has the state `Operator`, so only its note shows a problem.
     pub fn needs_person(&self) -> bool {
         self.state.needs_person() || self.state == State::Operator && !self.note.is_empty()
     }
@@ -285,7 +286,7 @@ impl Machine {
     }
 }
 
-/// Returns all machines in the natural order of their names. Operators' computers that have left are no part of it.
+/// Returns all machines in the natural order of their names. Omits operators' computers that are offline and have no fault.
 pub fn machines(facts: &Facts) -> Vec<Machine> {
     let findings = Findings::new(facts);
     let present = facts

@@ -26,14 +26,14 @@ pub struct Overview {
     pub fabric: String,
     /// Name of the node that answers.
     pub node: String,
-    /// The URLs of some other nodes that serve the page.
+    /// The URLs of some other nodes that serve the status web page.
     pub others: Vec<String>,
     /// How many machines are up, and what needs a person.
     pub sentence: String,
     /// The generation of the active configuration, as far as this node has applied it.
     #[serde(default)]
     pub generation: u64,
-    /// The generation that goes in waves.
+    /// The generation of the candidate configuration that machines are getting in waves.
     #[serde(default)]
     pub in_waves: Option<u64>,
     /// Whether this node has lost all its peers, and the likely cause is its own link. It cannot judge machines then.
@@ -54,13 +54,13 @@ pub struct Overview {
     /// The first changes that operators made without knowing of each other.
     #[serde(default)]
     pub conflicts: Vec<Conflict>,
-    /// The number of all of them.
+    /// The total number of conflicts, including those that `conflicts` omits.
     #[serde(default)]
     pub conflict_count: usize,
     /// The first machines and devices that do not have their fixed address.
     #[serde(default)]
     pub address_differences: Vec<Difference>,
-    /// The number of all of them.
+    /// The total number of address differences, including those that `address_differences` omits.
     #[serde(default)]
     pub address_difference_count: usize,
     /// The rollouts that are not over.
@@ -71,7 +71,7 @@ pub struct Overview {
     /// The first reasons why machines would not come back after a power failure.
     #[serde(default)]
     pub cold_start: Vec<Unbootable>,
-    /// The number of all such machines.
+    /// The total number of machines that would not come back after a power failure.
     #[serde(default)]
     pub unbootable_count: usize,
     /// The first warnings about versions that only some firmware would refuse, and one about unknown machines.

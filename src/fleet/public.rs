@@ -6,7 +6,7 @@ use crate::facts::{Condition, ConfigProgress, Facts, FailureKind, FaultKind, Mac
 use crate::text::sentence::FOR_MEMBERS;
 
 impl Facts {
-    /// Returns them without the texts that only members may read.
+    /// Returns the facts without the texts that only members may read.
     #[must_use]
     pub fn for_everybody(mut self) -> Self {
         self.notices.clear();

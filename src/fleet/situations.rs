@@ -1,4 +1,4 @@
-//! What `status`, `config status`, `rollout status` and `explain` print about one machine in each situation.
+//! Tests what `status`, `config status`, `rollout status` and `explain` print about one machine in each situation.
 
 use std::fmt::Write;
 
@@ -185,7 +185,7 @@ fn each_situation_has_its_words() {
     insta::assert_snapshot!(all);
 }
 
-/// Draws a machine that has the stage of one situation, and some traits of others.
+/// Generates a random machine that has the stage of one situation, and some traits of others.
 fn any_machine() -> impl Strategy<Value = (MachineStatus, Option<RolloutMachine>)> {
     let situation = || prop::sample::select(outside_of_rollouts()).prop_map(|(_, machine)| machine);
     let turn = prop::option::of(prop::sample::select(in_rollouts()));

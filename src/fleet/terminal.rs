@@ -126,6 +126,7 @@ fn system(Machine { image, arch, .. }: &Machine) -> String {
     arch.map_or_else(|| image.clone(), |arch| format!("{image} {arch}").trim_start().to_owned())
 }
 
+/// Returns one line for each set of machines in the same situation, with names like `n[01-04]`.
 fn ranges(machines: &[&Machine]) -> Vec<String> {
     let mut groups = BTreeMap::<_, Vec<&Machine>>::new();
     for machine in machines.iter().copied() {
@@ -180,7 +181,7 @@ pub fn table(machines: &[&Machine], now: Time) -> Vec<String> {
     table.lines()
 }
 
-/// Returns the end of a log. That of a crash ends with registers, so it is shown from where the crash begins.
+/// Returns the last lines of a log. A crash log ends with a register dump, so it is shown from the start of the crash.
 fn excerpt(log: &Log) -> impl Iterator<Item = &String> {
     let start = model::boot_log::start_of_crash(&log.lines).filter(|_| log.crash);
     let end = log.lines.len().saturating_sub(LOG_LINES);

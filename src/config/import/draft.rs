@@ -1,6 +1,7 @@
-//! A configuration that is being imported, with the line of the file that each field comes from.
+//! Collects what an importer finds in another tool's file, and writes it as a TOML configuration.
 //!
-//! The checks of `config check` judge the text. A field that they refuse becomes a comment, and is reported.
+//! The TOML must pass the checks of `config check`. A field that they refuse is commented out, and reported in a remark.
+//! Each field remembers its line in the imported file, so that the remark can name that line.
 
 mod ranges;
 
@@ -83,7 +84,7 @@ pub(super) fn one_or_many(texts: &[String]) -> String {
     if texts.len() == 1 { all } else { format!("[{all}]") }
 }
 
-/// A machine as the file has it. Texts that it lacks are empty.
+/// A machine as the imported file describes it, not yet validated. Missing values are empty strings.
 #[derive(Debug, Default)]
 pub(super) struct Listed {
     pub(super) line: usize,
@@ -154,7 +155,7 @@ impl fmt::Display for Remark {
     }
 }
 
-/// Remarks by whether they are errors, their field and their reason, each with its first line and its owners.
+/// Merges equal remarks: maps (is an error, field, reason) to (first line, names of the machines and groups concerned).
 #[derive(Debug, Default)]
 pub(super) struct Remarks(BTreeMap<(bool, String, String), (usize, BTreeSet<String>)>);
 
@@ -460,7 +461,7 @@ impl Draft {
         }
     }
 
-    /// Returns a text in which `check` finds no problem.
+    /// Writes the configuration. Comments out the fields that `check` refuses, until it finds no problem.
     pub fn finish(
         mut self,
         subnets: Subnets<'_>,
@@ -482,7 +483,8 @@ impl Draft {
             let (configuration, places) = write(&sections);
             let problems = check(&configuration)?;
             if problems.is_empty() {
-                // A machine can be in only one range, so a section of those without a MAC address may be in the way.
+                // The shorter text with ranges needs its own check: a machine can be in only one range, and the range of
+                // the machines without a MAC address may already list it.
                 let configuration = match ranges::fold_runs(&sections).map(|sections| write(&sections).0) {
                     Some(shorter) if check(&shorter)?.is_empty() => shorter,
                     _ => configuration,
@@ -565,7 +567,7 @@ struct Place {
     is_comment: bool,
 }
 
-/// Returns the text, and the places of its lines.
+/// Returns the TOML, and a map from its line numbers to the sections and entries on those lines.
 fn write(sections: &[Section]) -> (String, BTreeMap<usize, Place>) {
     let mut lines = Vec::new();
     let mut places = BTreeMap::new();

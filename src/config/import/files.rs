@@ -1,6 +1,7 @@
-//! The files of one import: the first one, and those that it includes.
+//! Opens the files that an imported file includes.
 //!
-//! Their lines are numbered through, so that one number names a place. `Lines` turns it back into a file and a line.
+//! Line numbers continue from one file to the next, so one number identifies a line in any file of the import.
+//! `Lines` turns such a number back into a file and a line.
 
 use std::collections::HashSet;
 use std::path::{Path, PathBuf};
@@ -85,7 +86,7 @@ impl<'a> Files<'a> {
         Some(names)
     }
 
-    /// Opens a file that is named at this `depth`; `None` if it was opened before.
+    /// Opens a file that is included at nesting level `depth`; `None` if it was opened before.
     pub(super) fn open(&mut self, path: &str, depth: usize) -> Result<Option<Included>, String> {
         if self.opened.contains(&self.directory.join(path)) {
             return Ok(None);
@@ -93,7 +94,7 @@ impl<'a> Files<'a> {
         self.open_again(path, depth).map(Some)
     }
 
-    /// Opens a file that is named at this `depth`, even if it was opened before.
+    /// Opens a file that is included at nesting level `depth`, even if it was opened before.
     pub(super) fn open_again(&mut self, path: &str, depth: usize) -> Result<Included, String> {
         if depth >= MAX_DEPTH || self.lines.0.len() >= MAX_FILES || self.bytes > MAX_BYTES {
             return Err(

@@ -60,7 +60,9 @@ impl Format {
         }
     }
 
-    /// Returns the format that the content shows. Lines that a list could have too count only without `--column`.
+    /// Detects the format from the content.
+    ///
+    /// With `--column`, a file is never detected as ethers or a hostsfile, because their lines could be rows of a list.
     fn of(text: &str, columns: &[list::Choice]) -> Option<Self> {
         let has_header = list::has_header(text, columns);
         Some(if kea::is_configuration(text) {

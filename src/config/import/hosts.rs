@@ -46,7 +46,7 @@ pub(super) fn is_inside(address: &str, subnet: Ipv4Net) -> bool {
 pub(super) fn add(mut hosts: Vec<Listed>, subnet: Ipv4Net, bmc_user: Option<&str>, draft: &mut Draft) {
     for host in &mut hosts {
         host.name = host.name.trim_end_matches('.').to_ascii_lowercase();
-        // The server may include the file of `inventory` already.
+        // The DHCP server may already include the file that `inventory` writes. Its client class is not a group.
         host.groups.retain(|group| group != crate::site_server::CLASS);
         for mac in &mut host.macs {
             if let Ok(parsed) = mac.parse::<Mac>() {
@@ -177,7 +177,7 @@ fn machine_of_bmc(name: &str) -> Option<&str> {
     by_end.or(by_start).or(name.split('.').nth(1).is_some_and(is_bmc).then_some(host))
 }
 
-/// Turns the hosts that are named as the BMC of another one into its `bmc`.
+/// Turns each host with a name like `n1-bmc` into the `bmc` fields of the machine `n1`.
 fn add_bmcs(machines: &mut Vec<Listed>, user: Option<&str>, remarks: &mut Remarks) {
     let owners = machines
         .iter()

@@ -18,7 +18,7 @@ use crate::yaml::{Node, Value};
 /// The options that become fields of the subnet: name, code and field.
 const SUBNET_FIELDS: [(&str, &str, &str); 3] =
     [("routers", "3", "routers"), ("domain-name-servers", "6", "dns"), ("domain-name", "15", "domain")];
-/// The settings of the server process, and remarks for people. They say nothing about machines.
+/// Keys that configure the server process or hold comments. They say nothing about machines, so they are not reported.
 const OF_SERVER: [&str; 14] = [
     "authoritative",
     "comment",
@@ -114,7 +114,7 @@ struct Reader<'a> {
     subnets: Subnets<'a>,
     remarks: &'a mut Remarks,
     hosts: Vec<Listed>,
-    /// The fields of the fabric's subnet that are known so far. One without a value takes none from an outer scope.
+    /// The fields of the fabric's subnet that are known so far. `None` keeps a field from inheriting an outer scope's value.
     fields: HashMap<&'static str, Option<Entry>>,
 }
 
@@ -159,7 +159,7 @@ impl Reader<'_> {
         if !is_for_all || !matches!(text_of(option, "space"), "" | "dhcp4") {
             return false;
         }
-        // Kea then sends no value of any scope.
+        // With `never-send`, Kea omits the option, whichever scope sets a value.
         if text_of(option, "never-send") == "true" {
             self.fields.insert(field, None);
             return true;
@@ -172,6 +172,7 @@ impl Reader<'_> {
         is_readable
     }
 
+    /// Adds a reservation to `hosts`, or reports why it is left out.
     fn host(&mut self, reservation: &Node) {
         let line = reservation.line;
         let options = get(reservation, "option-data").map_or_default(elements);

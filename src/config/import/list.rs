@@ -1,4 +1,6 @@
-//! Reads a list of machines as spreadsheets save it: with any usual separator, titles, empty rows and further columns.
+//! Reads a CSV list of machines as spreadsheets save it: with any usual separator, captions, empty rows and extra columns.
+//!
+//! A column's "title" is its cell in the header row. A `Choice` is a value of `--column`, which assigns a column to a field.
 
 mod columns;
 mod filter;
@@ -18,7 +20,7 @@ use columns::{Columns, address, is_mac};
 pub use filter::Filter;
 
 const SEPARATORS: [u8; 4] = *b",;\t|";
-/// How many rows of titles may precede the header.
+/// How many rows, such as captions, may precede the header.
 const MAX_TITLES: usize = 100;
 /// What people and programs write into a cell that has no value, in lower case.
 const NOTHING: [&str; 10] = ["-", "--", "–", "—", "?", "n/a", "#n/a", "null", "nan", "\\n"];
@@ -62,7 +64,10 @@ impl Row {
     }
 }
 
-/// Returns the rows and the index of the header. A list without one gets empty titles.
+/// Finds the separator and the header, and returns all rows and the index of the header.
+///
+/// The header is the first row with titles for a name and an address. Failing that, it is a row with a title for a name
+/// that precedes a row with an address. Failing that, an empty header is inserted if `--column` selects the name by number.
 fn table(text: &str, choices: &[Choice]) -> Option<(Vec<Row>, usize)> {
     let starts = SEPARATORS.map(|separator| (separator, rows(text, separator, MAX_TITLES + 2)));
     let find = |is: &dyn Fn(&Row, Option<&Row>) -> bool| {
@@ -227,7 +232,7 @@ fn add(draft: &mut Draft, row: &Row, columns: &Columns, bmc_user: Option<&str>) 
             "it has no mac, address or bmc, so it is not taken for a machine",
         );
     }
-    // As in a list of dnsmasq.
+    // In dnsmasq's host lines, `ignore` marks a host that the server refuses.
     if name == "ignore" {
         return remarks.note(line, "ignore", get(Column::Mac), REFUSED);
     }
@@ -239,7 +244,7 @@ fn add(draft: &mut Draft, row: &Row, columns: &Columns, bmc_user: Option<&str>) 
             &format!("line {line} has none: add it. The machine is left out"),
         );
     }
-    // These fields take almost any text, so the check would not notice a cell that has slipped.
+    // These fields accept almost any text, so `config check` would not notice a value that is in the wrong column.
     for column in [Column::Group, Column::Rack, Column::Image, Column::KernelArgs, Column::BmcUser] {
         if columns
             .cells(row, column)

@@ -26,7 +26,7 @@ impl ValidNames {
         self.unique(given, if is_rack(given) { given.to_owned() } else { plain(given, "_.", 32) })
     }
 
-    /// Returns `name`, or its start with a number if it stands for another given name.
+    /// Returns the valid name for `given`. That is `name`, shortened and numbered if another given name already maps to it.
     fn unique(&mut self, given: &str, mut name: String) -> String {
         let known = self.names.entry(given.to_owned()).or_insert_with(|| {
             let start = format!("{name:.24}");

@@ -11,7 +11,7 @@ use crate::import::draft::{Draft, Entry};
 pub(super) const HEADING: &str = "# Imported from a DHCP server, which goes on giving the addresses.";
 
 impl Draft {
-    /// Adds `dhcp = "site"` and `strangers = "no"`, if the file is a DHCP server's.
+    /// Adds `dhcp = "site"` and `strangers = "no"` (refuse unknown hosts), if the file is a DHCP server's.
     ///
     /// Two files must not set the same field, so this leaves out what the operator has written in the `active` files.
     /// The values of an earlier import do not count, because this one may replace it.

@@ -29,7 +29,7 @@ pub(super) const CONDITIONS: &str =
     "conditions are not needed: nodes choose the loader for each firmware, and groups do the rest";
 pub(super) const NO_SETTING: &str = "bootfabric has no such setting";
 
-/// Returns the name of a setting for a remark. What looks like none may be a secret, and is not repeated.
+/// Returns a setting's name for a remark. A `word` that does not look like a name may be a secret, and becomes `line`.
 pub(super) fn keyword(word: &str) -> String {
     let is_name = word.starts_with(char::is_alphabetic)
         && word.chars().all(|c| c.is_ascii_alphanumeric() || "-_.".contains(c));
@@ -131,7 +131,7 @@ pub(super) fn bmc_address(
         && host.split('.').filter(|octet| octet.parse::<u8>().is_ok()).count() == 3;
     let is_other =
         is_mistyped || host.parse::<Mac>().is_ok() || NO_HOSTS.contains(&host.to_lowercase().as_str());
-    // The check explains what to do with a port.
+    // Let `HOST:PORT` through: `config check` explains where the port belongs.
     if is_other && host.matches(':').count() != 1 {
         remarks.error(line, "bmc.address", owner, "it is neither an IP address nor a host name: correct it");
         return None;

@@ -90,6 +90,7 @@ impl Layer {
         texts.flat_map(|text| text.split(',')).map(|name| name.trim().to_owned()).collect()
     }
 
+    /// Returns the kernel arguments that this layer lists.
     fn words(&self) -> Vec<String> {
         let texts = self.get(&["kernel", "args"]).into_iter().flat_map(|field| &field.texts);
         texts.flat_map(|text| kernel_words(text)).collect()
@@ -272,7 +273,9 @@ impl Machine {
         Self { name, own, profiles, merged, words: without_negated(words) }
     }
 
-    /// Returns the kernel arguments that follow those of its groups, or the first group whose arguments it lacks.
+    /// Returns the machine's kernel arguments without the leading ones that it inherits from its groups.
+    ///
+    /// The error is the first group whose arguments the machine has replaced or removed.
     fn own_words(&self, of_groups: &BTreeMap<String, Vec<String>>) -> Result<&[String], &String> {
         self.profiles.iter().try_fold(self.words.as_slice(), |rest, profile| {
             of_groups

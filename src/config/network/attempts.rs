@@ -10,7 +10,7 @@ use super::observed::Observed;
 const MAX_IN_A_ROW: u32 = 5;
 /// A setting that has lasted this long resets the count of attempts.
 const LASTING: Duration = Duration::from_secs(60);
-/// The pause after the last allowed attempt. It must end: nobody could tell a machine without its address to retry.
+/// The pause after the last allowed attempt. It is finite, because an operator cannot reach a machine that has lost its address.
 const PAUSE: Duration = Duration::from_secs(600);
 
 /// The recent repairs of a machine's network. Times are durations since any fixed moment.
@@ -45,7 +45,9 @@ impl Attempts {
         Self { lasting, pause, streaks: Vec::new(), indexes: HashMap::new() }
     }
 
-    /// Returns the NICs of `links` that are new since the last call. A new NIC resets the counts of all steps.
+    /// Returns the NICs of `links` that have reappeared since the last call, as after a driver reload.
+    ///
+    /// Such a NIC has a new interface index, which resets the counts of all steps. A NIC that is down when first seen counts too.
     pub fn returned(&mut self, links: &Links, observed: &Observed) -> BTreeSet<String> {
         let mut returned = BTreeSet::new();
         for (name, seen) in observed.locate(links) {

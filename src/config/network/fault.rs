@@ -32,12 +32,12 @@ pub enum Problem {
     NoLink,
     /// The interface is a port, so its frames go to a bridge or a bond.
     Port {
-        /// The name of that.
+        /// The name of the bridge or bond.
         master: String,
     },
-    /// The interface lacks the node's address, which the node has not added.
+    /// The interface has lost the node's address. The node did not add that address, so it does not restore it.
     NoAddress(IpNet),
-    /// The address that the node adds does not stay.
+    /// Another program keeps removing the address that the node adds.
     AddressRemoved(IpNet),
     /// The address that the node adds would hide a part of another interface's network.
     Overlap {
@@ -67,7 +67,7 @@ pub enum Problem {
     Firewall(Blocked),
     /// The interface belongs to a VRF, whose routes and sockets are apart from the node's.
     Vrf {
-        /// The name of that.
+        /// The name of the VRF.
         name: String,
     },
     /// Another program on the computer has bound a port of the node.
@@ -77,7 +77,7 @@ pub enum Problem {
         /// The name of that program.
         program: String,
     },
-    /// Machines take leases, and no request for a boot script follows. The computer has rules of netfilter.
+    /// Machines get leases, but no request for a boot script arrives, and the computer has netfilter rules.
     NoRequests {
         /// The HTTP port.
         port: u16,
@@ -115,7 +115,7 @@ pub enum Manager {
 }
 
 impl Manager {
-    /// Returns [`Self::Nftables`], unless a command cannot show these names as they are.
+    /// Returns [`Self::Nftables`], or `Unknown` if the names are too long or unsafe in a shell command.
     pub fn nftables(family: &str, table: &str, name: &str) -> Self {
         let chain = format!("{family} {table} {name}");
         if is_plain_chain(&chain) { Self::Nftables(chain) } else { Self::Unknown }

@@ -115,7 +115,7 @@ pub struct Route {
 }
 
 impl Route {
-    /// Returns its destination, table and metric. A new route with the same three replaces it.
+    /// Returns the route's key in the kernel: destination, table and metric. A new route with the same key replaces it.
     pub fn place(&self) -> (IpNet, u32, u32) {
         let usual = if self.to.addr().is_ipv4() { 0 } else { IPV6_METRIC };
         (self.to, self.table.unwrap_or(MAIN_TABLE), self.metric.unwrap_or(usual))

@@ -1,4 +1,6 @@
-//! Renames NICs, and keeps the settings of NICs whose entries do not resolve. Does no I/O.
+//! Plans the renaming of NICs. Does no I/O.
+//!
+//! Also preserves the current settings of a NIC if its entry, `network.NAME` in the configuration, fails to resolve.
 
 use std::collections::{BTreeMap, HashSet};
 
@@ -48,7 +50,7 @@ fn possible(mut renames: Renames, observed: &Observed) -> (Renames, Renames) {
     }
 }
 
-/// Gives the NICs of entries with `rename` the names of these entries. Returns the names that are taken.
+/// Names each NIC in `links` after its entry, if that sets `rename`. Returns an error for each name that is already in use.
 pub fn name_by_entries(links: &mut Links, wanted: &Interfaces, observed: &Observed) -> Vec<Mistake> {
     let mut renames = Renames::new();
     for (name, link) in links.iter() {
@@ -69,7 +71,7 @@ pub fn name_by_entries(links: &mut Links, wanted: &Interfaces, observed: &Observ
     refused.into_iter().map(mistake).collect()
 }
 
-/// Returns the renames that give the NICs of `links` their names there, and those that are not possible.
+/// Returns the renames that make the kernel's NIC names match `links`, as (possible, blocked).
 pub fn misnamed(links: &Links, observed: &Observed) -> (Renames, Renames) {
     let mut renames = Renames::new();
     for (name, seen) in observed.locate(links) {
@@ -85,14 +87,14 @@ pub fn between(links: &Links, next: &Links) -> Renames {
     let mut renames = Renames::new();
     for (name, link) in links.iter().filter(|(_, link)| link.nic.is_some()) {
         let has_nic = |name: &&String| next.get(*name).is_some_and(|next_link| next_link.nic == link.nic);
-        // Two NICs may have one address, so the old name comes first.
+        // Two NICs may share a MAC address, so try the old name first.
         let new = std::iter::once(name).chain(next.keys()).find(has_nic);
         renames.extend(new.filter(|new| *new != name).map(|new| (name.clone(), new.clone())));
     }
     renames
 }
 
-/// Returns the steps for `renames`. A NIC whose name another one needs makes way first.
+/// Returns the steps for `renames`. A NIC whose name another NIC needs gets a temporary name first.
 pub fn rename_steps(renames: &Renames) -> Vec<Step> {
     let mut first = Vec::new();
     let mut then = Vec::new();

@@ -1,4 +1,4 @@
-//! The network as the kernel has it. Does no I/O.
+//! A snapshot of the kernel's interfaces, addresses and routes, to compare with the desired `Links`. Does no I/O.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -28,7 +28,7 @@ pub struct ObservedInterface {
     pub is_up: bool,
     /// Whether the interface has a carrier.
     pub has_link: bool,
-    /// Whether the interface has a link, and no address that the kernel still tests.
+    /// Whether the interface has a link, and no tentative address.
     pub is_ready: bool,
     /// The interface's MTU in bytes.
     pub mtu: u32,
@@ -60,14 +60,14 @@ impl Observed {
         self.interfaces.iter().find(|seen| seen.index == index).map(|seen| seen.name.as_str())
     }
 
-    /// Returns the interface that has this address, with any prefix. A port gets no packets, and does not count.
+    /// Returns the interface with this address, of any prefix length. Skips ports of bonds and bridges, which get no packets.
     pub fn holder_of(&self, address: IpNet) -> Option<&ObservedInterface> {
         let has_address =
             |seen: &ObservedInterface| seen.addresses.iter().any(|own| own.addr() == address.addr());
         self.interfaces.iter().find(|seen| seen.master.is_none() && has_address(seen))
     }
 
-    /// Finds the `links` that exist. A NIC may have another name.
+    /// Maps the names in `links` to the kernel's interfaces. A NIC is matched by its MAC address, so its name may differ.
     pub fn locate<'a>(&self, links: &'a Links) -> BTreeMap<&'a String, &ObservedInterface> {
         let mut found = BTreeMap::new();
         for (name, link) in links {
@@ -89,7 +89,7 @@ impl Observed {
         found
     }
 
-    /// Records in `links` which NIC has each name, unless that is known.
+    /// Fills in the permanent MAC address of each NIC in `links` that lacks one.
     pub fn identify(&self, links: &mut Links) {
         for (name, link) in links.iter_mut().filter(|(_, link)| link.kind == Kind::Port && link.nic.is_none())
         {

@@ -22,7 +22,9 @@ pub struct NetworkRepair {
     pub problems: Vec<(String, String)>,
 }
 
-/// Compares `links` with the kernel. The NICs that have `returned` also get the settings that [`Observed`] lacks.
+/// Compares `links` with the kernel's state, and returns the steps that restore them.
+///
+/// `returned` names the NICs that have reappeared. Their mode and tuning are set again, because [`Observed`] shows neither.
 pub fn repair(
     base: &BootNetwork,
     links: &Links,
@@ -32,7 +34,7 @@ pub fn repair(
     let (renames, _) = misnamed(links, observed);
     let comparison = Comparison { base, links, observed, found: observed.locate(links) };
     let mut repair = NetworkRepair { steps: rename_steps(&renames), problems: Vec::new() };
-    // Those of the `links` that can exist, and what the kernel has of them.
+    // `possible` is the goal: `links` without missing NICs and what is created on them. `present` is the part that is in place.
     let mut possible = Links::new();
     let mut present = Links::new();
     for name in order(links).unwrap_or_default() {
@@ -60,7 +62,7 @@ pub fn repair(
         }
         let mut has = comparison.present(link, seen);
         if seen.name != *name {
-            // An older kernel renames only what is down.
+            // An older kernel renames only an interface that is down, which drops its routes and IPv6 addresses.
             has.addresses.retain(|address| address.addr().is_ipv4());
             has.routes.clear();
         }
@@ -97,7 +99,7 @@ impl Comparison<'_> {
         if master.is_none_or(|master| seen.master != Some(master.index)) {
             has.master = None;
         }
-        // That MTU also stands for the driver's own, such as 2044 for InfiniBand.
+        // `ETHERNET_MTU` also stands for the driver's default, such as 2044 for InfiniBand, so it is not enforced.
         if link.mtu != ETHERNET_MTU {
             has.mtu = seen.mtu;
         }
@@ -116,7 +118,7 @@ impl Comparison<'_> {
         (is_empty && gets_port).then(|| Step::SetMacAddress(name.clone(), mac))
     }
 
-    /// Returns the steps that take from a port the addresses that another program has moved to its bridge.
+    /// Returns the steps that remove from a port the addresses that another program moved to its bridge.
     ///
     /// The node may have restored them in the middle of that move, and their routes would hide those of the bridge.
     fn leave_port(&self, link: &Link, port: &ObservedInterface) -> Vec<Step> {
@@ -133,9 +135,9 @@ impl Comparison<'_> {
         steps
     }
 
-    /// Whether another route rightly has the place of `route`.
+    /// Whether another route with the same destination, table and metric has legitimately replaced `route`.
     fn has_yielded(&self, route: &Route) -> bool {
-        // No entry names a route of the lease, so a person may replace it.
+        // A route from the DHCP lease is not part of the configuration, so an administrator may replace it.
         if self.base.all_routes().any(|leased| leased == *route) {
             return self.observed.has_route_like(route);
         }

@@ -25,7 +25,7 @@ pub struct Mistake {
 }
 
 impl Mistake {
-    /// Returns the name of the entry, if it only waits for a NIC.
+    /// Returns the name of the `network` entry, if the error only means that its NIC has not appeared yet.
     pub fn awaited(&self) -> Option<&str> {
         self.why.starts_with(&retrying(String::new())).then_some(&self.name)
     }
@@ -238,7 +238,7 @@ impl<F: Fn(&str) -> Result<String, String>> Resolver<'_, F> {
         }
     }
 
-    /// Whether the boot interface is a direct or indirect port of `name`.
+    /// Whether the boot interface is a direct or indirect port of `name`. `left` limits the depth of the recursion.
     fn carries_boot(&self, name: &str, left: usize) -> bool {
         let Some(interface) = self.wanted.get(name).filter(|_| left > 0) else {
             return name == BOOT || (self.find)(name).is_ok_and(|found| found == self.base.port);

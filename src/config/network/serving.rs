@@ -149,12 +149,12 @@ fn detour(path: &Path, address: IpNet, seen: &ObservedInterface, observed: &Obse
     Some(Problem::Route { to: path.to, other: other.name.clone() })
 }
 
-/// The address with which a node starts again.
+/// The address with which a node restarts after it has lost its own.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct NewAddress {
     /// The address.
     pub address: Ipv4Net,
-    /// Whether the node adds it to an operator's computer, and removes it at its end.
+    /// Whether the node must add the address to the operator's computer itself, and remove it on exit.
     pub is_added: bool,
 }
 
@@ -170,7 +170,9 @@ pub enum Addressing {
     },
 }
 
-/// Chooses the address for a node on an operator's computer whose interface has `lost` one, and has these `present`.
+/// Chooses a new address for a node on an operator's computer whose interface has dropped `lost`.
+///
+/// `present` are the addresses that the interface still has.
 pub fn replacement(lost: Ipv4Net, present: &[Ipv4Net], addressing: Addressing) -> Option<NewAddress> {
     let given = |address: &Ipv4Net| NewAddress { address: *address, is_added: false };
     let in_subnet = present.iter().find(|address| lost.contains(&address.addr()));

@@ -1,4 +1,4 @@
-//! Checks the names of users and groups that entries refer to, where no image can say which exist.
+//! Checks the users and groups that a configuration refers to, when the image is not available to look them up.
 
 use super::{Remark, misspelt, present};
 use crate::configuration::file::field;
@@ -11,7 +11,7 @@ const USUAL: [&str; 24] = [
     "wheel",
 ];
 
-/// Returns the field and a remark for each name in the merged `layer` that it does not define.
+/// Finds the users and groups that a machine's merged settings use but do not define. Returns a field and a remark for each.
 pub(super) fn check(layer: &SystemLayer) -> Vec<(String, Remark)> {
     let users: Vec<&str> = present(&layer.users).map(|(name, _)| &**name).collect();
     let groups: Vec<&str> = present(&layer.groups).map(|(name, _)| &**name).collect();
@@ -22,13 +22,13 @@ pub(super) fn check(layer: &SystemLayer) -> Vec<(String, Remark)> {
         if defined.contains(&name) || users.contains(&name) || USUAL.contains(&name) {
             return;
         }
-        // `gpu1` and `gpu2` are two names.
+        // Names that differ only in a number, like `gpu1` and `gpu2`, are not typos of each other.
         let is_numbered =
             |other: &str| other.trim_end_matches(char::is_numeric) == name.trim_end_matches(char::is_numeric);
         let known =
             defined.iter().copied().chain(USUAL).filter(|other| other.len() > 2 && !is_numbered(other));
         let remark = match misspelt(name, known) {
-            // Other such names are too often real: `bind` is no misspelt `bin`.
+            // Only a primary group that resembles a configured one is a fault. Other near misses are often real: `bind`, `bin`.
             Some(other) if is_primary && groups.contains(&other) => Remark::Fault(format!(
                 "there is no {kind} {name}: did you mean `{other}`? If not, add `{kind}s.{name} = {{}}`"
             )),

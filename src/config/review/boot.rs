@@ -74,7 +74,7 @@ pub enum Place {
 }
 
 impl<'a> BootSettings<'a> {
-    /// Collects those of a `machine` with the distribution `os`.
+    /// Collects the boot settings of a `machine` that runs the distribution `os`.
     /// Without `os`, it leaves out the entries that the layer of some distribution may change.
     #[must_use]
     pub fn of(configuration: &'a Configuration, machine: Option<&str>, os: Option<&Os>) -> Self {
@@ -115,7 +115,7 @@ impl<'a> BootSettings<'a> {
         settings
     }
 
-    /// Whether some image may have a [defect](Self::defects) with them. It is quick, and false for most machines.
+    /// Whether these settings may cause a [defect](Self::defects) with some image. Quick, and false for most machines.
     #[must_use]
     pub fn is_risky(&self) -> bool {
         RISKY_WORDS.iter().any(|word| self.arguments.contains(word))
@@ -139,7 +139,7 @@ impl<'a> BootSettings<'a> {
             let masked = TARGETS.iter().find(|(target, _)| *target == name);
             masks.extend(masked.map(|(target, _)| (Place::Argument("systemd.mask="), *target)));
         }
-        // Another target may need none of them.
+        // A target that `systemd.unit=` selects may need none of the masked ones.
         let names_target = image.names_target || kernel_cmdline::sets(self.arguments, "systemd.unit");
         if !masks.is_empty() && !names_target && has_program("systemd") {
             for (place, target) in masks {

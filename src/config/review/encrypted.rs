@@ -1,4 +1,4 @@
-//! Finds files that are meant for some machines, and that all would get unencrypted.
+//! Finds files that should be encrypted for some machines, but that all members would receive in plain text.
 
 use fabric::trust::{ConfigurationFiles, Encrypted};
 

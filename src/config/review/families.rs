@@ -1,4 +1,5 @@
-//! Finds subnets that lack a prefix beside others, and settings that need IPv4 in a fabric without it.
+//! Checks the use of IPv4 and IPv6: finds subnets that lack an IPv6 prefix although others have one, sysctls that turn
+//! IPv6 off, and settings that need IPv4 in an IPv6-only fabric.
 
 use std::collections::BTreeMap;
 use std::net::{IpAddr, Ipv4Addr};
@@ -89,7 +90,9 @@ fn unused(options: &BTreeMap<u8, Vec<u8>>) -> Option<String> {
     Some(format!("DHCP option {code} is only sent over IPv4, so it has no effect: remove it from `options`"))
 }
 
-/// Finds the servers that are named by their numbers. A further interface may reach any other IPv4 address.
+/// Finds servers that are given by an IPv4 address in one of the fabric's subnets, which run only IPv6.
+///
+/// Other IPv4 addresses are not reported, because a further interface may reach them.
 fn of_servers(configuration: &Configuration, places: &Places<'_>) -> Vec<Problem> {
     let mut notes = Vec::new();
     for (name, layer) in configuration.named_layers() {

@@ -1,7 +1,7 @@
 //! Finds entries of a valid configuration that machines could not apply, or that would not work.
 //!
 //! All of them fail `config check`. `config set` only warns of those that another image could cure, so that an operator
-//! can set a configuration before the rollout of its image.
+//! can set a configuration before the rollout of its image. The parent module explains *layer* and *kind*.
 
 use std::collections::BTreeMap;
 use std::path::Path;

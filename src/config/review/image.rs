@@ -1,4 +1,6 @@
-//! Checks the systems of machines against their image.
+//! Checks that an image has what its machines' settings need, such as programs and kernel modules.
+//!
+//! A `System` holds the merged settings of one machine. A `Kind` is a set of machines that are checked as one.
 
 use std::cell::RefCell;
 use std::collections::BTreeSet;
@@ -31,13 +33,13 @@ pub type Fault = (String, String);
 pub struct ImageFindings {
     /// What cannot work.
     pub faults: Vec<Fault>,
-    /// What works only if a package helps.
+    /// What the image lacks, but an entry of `packages` may install. These count as faults if the machine has no packages.
     pub doubts: Vec<Fault>,
     /// What may not work.
     pub notes: Vec<Fault>,
 }
 
-/// How an image has a kernel module.
+/// Whether and how an image provides a kernel module.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Module {
     /// The kernel contains the module.
@@ -86,7 +88,7 @@ pub trait Image {
     /// If the image cannot be read.
     fn restarts(&self, past: &System, system: &System) -> anyhow::Result<BTreeSet<String>>;
 
-    /// Tries a system.
+    /// Checks the settings of one machine against the image.
     ///
     /// # Errors
     /// If the image cannot be read.
@@ -222,7 +224,7 @@ pub fn check_sudoers(path: &str, content: &[u8]) -> Result<(), String> {
         None if path != "/etc/sudoers" => return Ok(()),
         _ => {}
     }
-    // Included files would be those of this computer.
+    // Blank out the includes: `visudo` would read them from this computer, not from the image.
     let is_include = |line: &[u8]| line.starts_with(b"@include") || line.starts_with(b"#include");
     let lines = content.split(|byte| *byte == b'\n').map(|line| if is_include(line) { &[] } else { line });
     let content = lines.collect::<Vec<_>>().join(&b'\n');

@@ -1,4 +1,7 @@
-//! Checks `kernel-args`: those that would hide the fabric's own, and those that a signed image gets too late.
+//! Checks `kernel-args` for arguments that would hide the fabric's own, and for those that a signed image gets too late.
+//!
+//! An image that is signed for Secure Boot starts with a fixed kernel command line. Its first stage gets the machine's
+//! own arguments only later, with the configuration.
 
 use fabric::trust::ConfigurationFiles;
 use model::identity::KeepIdentity;
@@ -28,7 +31,7 @@ pub struct Signed {
 
 /// Finds the layers whose arguments would hide those that follow them on the line.
 pub(super) fn that_end_the_line(files: &ConfigurationFiles, texts: &Texts<'_>) -> Vec<Problem> {
-    // That saves reading a large configuration again.
+    // A quick check first, to avoid parsing a large configuration again.
     if named_by(files, &[".kernel-args"]).iter().all(|written| check_end(written).is_ok()) {
         return Vec::new();
     }
@@ -45,9 +48,10 @@ pub(super) fn that_end_the_line(files: &ConfigurationFiles, texts: &Texts<'_>) -
 }
 
 impl Signed {
-    /// Finds the `arguments` of a machine that the first stage needs before it has them. Returns a word of each.
+    /// Finds the `arguments` of a machine that the first stage needs before it has the configuration.
+    /// Each remark comes with a substring that locates the argument in the configuration.
     ///
-    /// The machine starts again by kexec with all its arguments. That does not undo what the first start did to the TPM.
+    /// The machine restarts by kexec with all its arguments. That does not undo what the first start did to the TPM.
     pub(super) fn too_late(&self, arguments: &str) -> Vec<(&'static str, Remark)> {
         let first = Parsed::read(&self.line).line;
         let later = Parsed::read(&format!("{} {arguments}", self.line)).line;

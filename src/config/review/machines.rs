@@ -1,4 +1,4 @@
-//! Checks what each machine gets once its layers are merged: its templates and its IDs.
+//! Checks each machine's merged settings: its templates must render, and its UIDs and GIDs must be unique.
 
 use std::collections::{BTreeMap, BTreeSet, HashMap, HashSet};
 
@@ -16,7 +16,7 @@ const COMMON: [&str; 3] = ["debian-12", "ubuntu-24.04", "rocky-9"];
 /// The machines that have each problem. `None` stands for unlisted machines.
 type Failures<'a> = BTreeMap<Problem, BTreeSet<Option<&'a str>>>;
 
-/// Tries the systems of machines.
+/// Renders the templates and checks the IDs of machines as a dry run, and collects the failures.
 pub(super) struct Trials<'a> {
     configuration: &'a Configuration,
     places: &'a Places<'a>,

@@ -26,7 +26,7 @@ fn merged(configuration: &Configuration, machine: Option<&str>) -> Interfaces {
     super::present(&entries).map(|(name, interface)| (name.0.clone(), interface.clone())).collect()
 }
 
-/// Sorts the machines of a `kind` by their interfaces.
+/// Splits the machines of a `kind` into sets that get their interfaces from the same sections.
 pub(super) fn distinct<'a>(configuration: &Configuration, kind: &Kind<'a>) -> Vec<(Kind<'a>, Interfaces)> {
     let mut networks = BTreeMap::new();
     for machine in &kind.machines {
@@ -48,6 +48,7 @@ impl Configuration {
         // host part of their address.
         let mut known: HashMap<Vec<_>, (Interfaces, BTreeSet<u32>)> = HashMap::new();
         let mut mistakes = BTreeMap::new();
+        // The interfaces that are incomplete on some machine (`parts`), and those that are complete on some (`whole`).
         let mut parts = BTreeSet::new();
         let mut whole = BTreeSet::new();
         let fabric = self.list.machines.iter().flat_map(|(name, machine)| {

@@ -10,7 +10,7 @@ use crate::configuration::file::field;
 use crate::configuration::layer::{Entries, Entry, SystemLayer};
 use crate::configuration::words::UnitName;
 
-/// Adds the removals and the entries of `may-differ` that name nothing, and notes the groups without machines.
+/// Reports removals (`NAME = false`) and `may-differ` entries that match nothing, and empty groups.
 pub(super) fn check(configuration: &Configuration, places: &Places<'_>, findings: &mut Findings) {
     let mut defined = Defined::default();
     for layer in configuration.layers() {
@@ -59,12 +59,12 @@ impl Defined<'_> {
         self.0.get(kind).is_some_and(|names| names.contains(name))
     }
 
-    /// Asks whether a defined entry was meant by `name`.
+    /// Returns a "did you mean" hint if `name` resembles a defined entry.
     fn similar(&self, kind: &str, name: &str) -> Option<String> {
         misspelt(name, self.0.get(kind)?.iter().copied()).map(|meant| format!("did you mean `{meant}`?"))
     }
 
-    /// Says why an `entry` of `may-differ` names nothing that machines compare.
+    /// Returns an error text if an `entry` of `may-differ` exempts nothing that machines check for drift.
     fn lacks_watched(&self, entry: &str) -> Option<String> {
         let (kind, name) = match entry.split_once(' ') {
             // Other fields write files too, so only a typing error is certain.

@@ -1,4 +1,6 @@
-//! Finds the line of a field that a machine has from any of its layers.
+//! Finds the file and line to report for a problem in a machine's merged settings.
+//!
+//! A field may be set in several layers, which are the sections that apply to the machine, such as `[all]` and its groups.
 
 use std::cell::OnceCell;
 use std::collections::BTreeMap;

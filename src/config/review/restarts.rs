@@ -1,7 +1,7 @@
-//! Finds the machines on which a change restarts each unit.
+//! Predicts which systemd units a change of the configuration restarts, and on which machines.
 //!
-//! The image answers that for one machine. Others have the same answer if they are of the same kind before and after,
-//! and the same templates change for them.
+//! `Images::restarts` computes that for one machine. The result is reused for machines that are of the same kind (same
+//! sections and image) both before and after the change, and for which the same templates render differently.
 
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet, HashMap};
@@ -94,7 +94,9 @@ fn name_in<'a>(configuration: &Configuration, machine: Option<&'a str>) -> Optio
     machine.filter(|name| configuration.lists(name))
 }
 
-/// Returns the `machines` that can be running, with their kinds. One of each kind comes first, the most frequent kind ahead.
+/// Returns the `machines` that the old configuration lets boot, with their kinds.
+///
+/// One machine of each kind comes first, the largest kind ahead, so that most machines have an estimate when `BUDGET` ends.
 fn in_order<'a>(
     configurations: [&Arc<Configuration>; 2],
     machines: &[Option<&'a str>],
@@ -130,7 +132,7 @@ fn kind_positions(configuration: &Configuration) -> BTreeMap<Option<&str>, usize
 struct Templates<'a> {
     sides: [(&'a Configuration, Renderer<'a>); 2],
     read_same_data: bool,
-    /// The results of [`that_restart`] in both. Machines of the same kinds have the same.
+    /// Caches the results of [`that_restart`] for the old and the new configuration.
     by_kinds: BTreeMap<Kinds, [BTreeMap<String, String>; 2]>,
 }
 
@@ -141,7 +143,9 @@ impl<'a> Templates<'a> {
         Self { read_same_data: sides[0].1.reads_same_as(&sides[1].1), sides, by_kinds: BTreeMap::new() }
     }
 
-    /// Returns the paths of the templates that can restart a unit, and that change for a machine with these two `names`.
+    /// Returns the paths of the templates that can restart a unit, and whose output changes for a machine.
+    ///
+    /// `names` is the machine's name in the old and in the new configuration; `None` where it is unlisted.
     fn changed(&mut self, kinds: Kinds, names: [Option<&str>; 2], os: &Os) -> Vec<String> {
         let [old, new] = &mut self.sides;
         let find = || [that_restart(old.0, names[0], os), that_restart(new.0, names[1], os)];

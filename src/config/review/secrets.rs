@@ -16,7 +16,7 @@ const IS_STRAY: &str = "this looks like a key that no field names, and everybody
 
 /// Returns a problem for each file with a key that must not be published.
 ///
-/// In a file that `may_have_key`, only the keys of a fabric count: every machine could sign with them.
+/// If `may_have_key` allows a file, only a fabric's signing keys are refused in it: every machine could sign with them.
 pub(super) fn problems(files: &ConfigurationFiles, may_have_key: impl Fn(&str) -> bool) -> Vec<Problem> {
     let mut named = None;
     let mut is_stray = |name: &String| {

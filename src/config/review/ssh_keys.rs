@@ -1,4 +1,4 @@
-//! Checks lines of `authorized_keys` (sshd(8)). The server ignores a bad line without a word to the user.
+//! Checks lines of `authorized_keys` (sshd(8)). The server silently ignores a bad line.
 
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD as BASE64;
@@ -35,7 +35,7 @@ const OPTIONS: [&str; 17] = [
     "x11-forwarding",
 ];
 
-/// Whether `path` is one of the usual places of such lines.
+/// Whether `path` is a usual location of an `authorized_keys` file.
 pub fn is_file_of_keys(path: &str) -> bool {
     let (directory, name) = path.rsplit_once('/').unwrap_or_default();
     ["authorized_keys", "authorized_keys2"].contains(&name) || directory.ends_with("/authorized_keys.d")
@@ -69,7 +69,7 @@ pub(super) fn check(line: &str) -> Result<(), String> {
     }
     let words = split_unquoted(line, &[' ', '\t']);
     let fields = |word: &str| TYPES.iter().find(|(name, _)| *name == word).map(|(_, fields)| *fields);
-    // OpenSSH gains types. Each key begins with the name of its own, and a certificate is no key.
+    // Also accept types that `TYPES` lacks, if the decoded key begins with the type's name. A certificate is not a key.
     let is_key = |kind: &str, key: &str| {
         let bytes = BASE64.decode(key).unwrap_or_default();
         let begins_with_kind = bytes.get(4..).is_some_and(|name| name.starts_with(kind.as_bytes()));

@@ -6,7 +6,7 @@ use crate::configuration::interfaces::Interfaces;
 /// The directories of `/proc/sys` that most kernels have. Modules can add others.
 const TOPS: [&str; 10] = ["abi", "crypto", "debug", "dev", "fs", "kernel", "net", "sunrpc", "user", "vm"];
 
-/// Returns the separator of a name, which is the first that it has, and its parts.
+/// Splits a parameter's name into its parts. Also returns the separator: `.` or `/`, whichever comes first.
 fn split(name: &str) -> (char, Vec<&str>) {
     let separator = name.chars().find(|c| ['.', '/'].contains(c)).unwrap_or('.');
     (separator, name.trim_start_matches('-').split(separator).collect())

@@ -22,7 +22,7 @@ const OTHER_FORMATS: [&str; 9] = [
 ];
 const GZIP: &[u8] = b"\x1f\x8b";
 
-/// Why one reboot becomes many.
+/// Explains why a reboot in user data causes a reboot loop.
 const REBOOTS: &str =
     "each boot is the first one for cloud-init, so the machine would reboot for ever: remove it";
 

@@ -1,4 +1,4 @@
-//! What the finding of a machine means for the active configuration.
+//! Derives from a machine's status and its assessment (`Finding`) how far it has applied the active configuration.
 
 use rollout::Action;
 use serde::{Deserialize, Serialize};
@@ -100,7 +100,7 @@ impl Findings<'_> {
             ConfigProgress::Failed(problem) if matches!(problem.kind, ProblemKind::NotTaken { .. }) => {
                 ConfigState::Failed
             }
-            // A problem is one of the earlier configuration.
+            // Any other problem that the machine reports belongs to an earlier configuration.
             _ if own < self.generation => ConfigState::Applying,
             ConfigProgress::Waits(_) => ConfigState::Applying,
             ConfigProgress::Failed(_) => ConfigState::Failed,

@@ -5,10 +5,10 @@ use crate::assess::Finding;
 use crate::facts::{Difference, MachineStatus};
 use crate::{Machine, Time};
 
-/// The `gap` of such an explanation.
+/// The value of `Explanation::gap` for a host that does not have its fixed address.
 pub(super) const GAP: &str = "address";
 
-/// Adds the cause of a machine's difference to its explanation, whatever else is the matter with it.
+/// Adds a cause to the explanation if the machine lacks its fixed address, whatever else is wrong.
 pub(super) fn add_cause(explanation: &mut Explanation, differences: &[Difference]) {
     let Machine { id, name, detail, .. } = &explanation.machine;
     let is_its =

@@ -1,4 +1,4 @@
-//! The things that hold for a machine besides its stage. Most are reasons why it is not as it should be.
+//! The conditions that a machine can have in addition to its boot stage. Most are problems.
 
 use super::{Obstacle, Symptom};
 
@@ -19,7 +19,7 @@ pub enum Condition {
     NoRelease(String),
     /// The machine's image has no release for its architecture.
     OtherArch,
-    /// The machine would boot another release now.
+    /// The machine would boot another version than the one that it runs.
     Behind,
     /// The machine reboots again and again, and has done so this many times in a row.
     RebootsOften(u8),
@@ -31,7 +31,7 @@ pub enum Condition {
     FewHolders,
     /// No node has the root of the image that it runs or loads.
     ImageLost,
-    /// Changes of its configuration wait for a reboot. The text names them, unless its state had no room for that.
+    /// Changes of its configuration wait for a reboot. The text names them, unless the machine's state record had no room.
     NeedsReboot(Option<String>),
     /// Somebody has changed what the machine's configuration sets.
     Differs(model::drift::Drift),

@@ -16,7 +16,7 @@ pub enum Reason {
     OtherSubnet,
     /// Another host has the address.
     Taken,
-    /// Nothing known prevents it: the host has not asked since the address is free for it.
+    /// No obstacle is known: the host got its lease before the fixed address was available to it.
     EarlierLease,
 }
 

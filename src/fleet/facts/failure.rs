@@ -11,7 +11,7 @@ use super::stage::BootStage;
 /// The step of a failure in a rollout.
 pub const ROLLOUT: &str = "rollout";
 
-/// A failure. Rules look at its kind and its step, never at its reason.
+/// A failed step of a boot or a rollout. Code decides by `kind` and `step`, never by the text in `reason`.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Failure {
     /// What kind of thing has gone wrong.

@@ -1,4 +1,6 @@
 //! The status of one machine: all that a node knows about it.
+//!
+//! The machine's "state" in this file is the replicated record of its latest boot step or report.
 
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 
@@ -18,9 +20,9 @@ use super::{
     OtherFile, Symptom,
 };
 
-/// What a machine is doing. All commands, the page and the metrics show one assessment of this.
+/// What a machine is doing. All commands, the status web page and the metrics show the same assessment of this.
 ///
-/// All texts may come from anybody on the switch.
+/// All texts are untrusted: they may come from any host on the switch.
 #[derive(Debug, Clone, Default)]
 pub struct MachineStatus {
     /// The machine's MAC address; if that is unknown, its name or the id of its node.
@@ -97,7 +99,7 @@ pub struct MachineStatus {
     pub conditions: Vec<Condition>,
 }
 
-/// Returns what the first condition with this pattern holds.
+/// Returns `$value` for the first condition of the machine that matches `$pattern`.
 macro_rules! find {
     ($machine:expr, $pattern:pat => $value:expr) => {
         $machine
@@ -144,7 +146,7 @@ impl MachineStatus {
         find!(self, Condition::NoRelease(why) => why.as_str())
     }
 
-    /// Returns what it does not get, if it is unknown and that matters.
+    /// Returns what the fabric withholds from the machine because it is neither listed nor accepted.
     pub(crate) fn withheld(&self) -> Option<&[cold_start::Withheld]> {
         find!(self, Condition::Unknown(withheld) => withheld.as_slice())
     }

@@ -148,7 +148,7 @@ impl Symptom {
 /// What keeps a node from reaching a neighbour. Nodes send it to each other: add variants at the end.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Obstacle {
-    /// The machine lives, but these ports do not answer.
+    /// The neighbour is up, but these ports do not answer.
     Firewall {
         /// The TCP ports.
         tcp: Vec<u16>,

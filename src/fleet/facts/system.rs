@@ -28,7 +28,7 @@ pub enum ConfigProgress {
 /// A part of the configuration that a machine has not applied.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct ConfigProblem {
-    /// What kind of thing has gone wrong. Rules look only at this.
+    /// What has gone wrong. Code decides only by this, never by `text`.
     pub kind: ProblemKind,
     /// Words for people.
     pub text: String,
@@ -65,7 +65,7 @@ impl ConfigProgress {
     /// Begins the [text](Self::text) of a machine that waits.
     pub const WAITS: &str = "waiting for ";
 
-    /// Returns it as the status has it; empty if the machine is done.
+    /// Returns the progress as text for the status; empty if the machine is done.
     #[must_use]
     pub fn text(&self) -> String {
         match self {

@@ -1,4 +1,6 @@
-//! The likely causes of each finding, and their remedies. `docs/09-troubleshooting/` has the long form.
+//! The likely causes and remedies that `explain` prints for each `Finding`, the assessment of a machine.
+//!
+//! `docs/09-troubleshooting/` has the long form.
 
 use super::faults;
 use crate::advice::Cause;
@@ -462,7 +464,7 @@ pub(crate) fn of(
     no_release.into_iter().chain(missing_file(finding, machine)).chain(causes).collect()
 }
 
-/// Returns the cause that names the last of the `changes` before a machine was lost, if that was just before.
+/// Returns a cause that blames a change of the configuration, if the machine was lost soon after it.
 /// Each change is the generation of a configuration and its age in seconds, the oldest first.
 pub(crate) fn recent_change(
     finding: &Finding<'_>,
@@ -489,7 +491,9 @@ pub(crate) fn recent_change(
     })
 }
 
-/// Returns the cause for a configured machine that was lost just after its system had started, while it may still undo entries.
+/// Returns a cause that blames the configuration, if a machine was lost just after its system started.
+///
+/// The cause is given only for `UNDO_TIME`, in which the machine may still undo the entries that cut it off.
 pub(crate) fn recent_boot(finding: &Finding<'_>, machine: &MachineStatus) -> Option<Cause> {
     let offline_for = machine.offline_for.filter(|seconds| *seconds < UNDO_TIME)?;
     let ran_for = machine.uptime?.checked_sub(offline_for)?.saturating_sub(machine.booting_for);
@@ -510,7 +514,7 @@ fn may_lack_address(finding: &Finding<'_>) -> bool {
     }
 }
 
-/// Returns the cause that a node has observed. It leaves no room for guesses.
+/// Returns a cause that a node has observed directly. Such a cause is certain, and replaces the likely ones.
 fn observed(finding: &Finding<'_>, machine: &MachineStatus) -> Option<Cause> {
     if !matches!(finding, Finding::Booting(..) | Finding::Failed(_) | Finding::OtherArch) {
         return None;
@@ -526,7 +530,7 @@ fn observed(finding: &Finding<'_>, machine: &MachineStatus) -> Option<Cause> {
     Some(Cause { cause, remedy: OTHER_FILE_REMEDY.into() })
 }
 
-/// Returns the cause that names the last file which a machine has missed in this boot.
+/// Returns a cause that names the last file that the machine requested in vain during this boot.
 fn missing_file(finding: &Finding<'_>, machine: &MachineStatus) -> Option<Cause> {
     let is_booting = matches!(finding, Finding::Foreign | Finding::Failed(_) | Finding::Booting(..));
     machine.missing_file.as_ref().filter(|_| is_booting).map(|file| Cause {

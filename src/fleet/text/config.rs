@@ -43,7 +43,7 @@ impl<'a> Summary<'a> {
             .filter(|(machine, config)| config.state == ConfigState::Done || !machine.is_excused())
     }
 
-    /// Returns how many of those are in one of the `states`.
+    /// Returns how many of the `counted` machines are in one of the `states`.
     #[must_use]
     pub fn count(&self, states: &[ConfigState]) -> usize {
         self.counted().filter(|(_, config)| states.contains(&config.state)).count()

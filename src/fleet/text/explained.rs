@@ -15,6 +15,7 @@ pub(crate) fn cause_of(obstacle: &BootObstacle) -> Cause {
     Cause { cause: format!("{when} {}.", obstacle.consequence()), remedy: format!("{remedy}.") }
 }
 
+/// Describes how far a machine has come, given its assessment `finding`.
 pub(crate) fn reached(finding: &Finding<'_>, machine: &MachineStatus) -> String {
     let text = match *finding {
         Finding::Operator => "It is an operator's computer: it runs a node, but no image of the fabric.",

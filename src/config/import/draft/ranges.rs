@@ -1,4 +1,6 @@
-//! Moves what a run of machines has in common into one section for their range.
+//! Shortens an imported configuration: moves the common fields of a run of machines into one section like `[node."n[1-4]"]`.
+//!
+//! A run is a series of machines with equal settings and consecutive addresses, whose names differ only in the final number.
 
 use std::net::Ipv4Addr;
 
@@ -64,6 +66,7 @@ pub(super) fn fold_runs(sections: &[Section]) -> Option<Vec<Section>> {
     (folded.len() > sections.len()).then_some(folded)
 }
 
+/// Returns the range section for `run`. `None` if the run is too short, shares nothing, or a range would reorder its names.
 fn range_of(run: &[Section]) -> Option<Section> {
     let (first, last) = run.first().zip(run.last()).filter(|_| run.len() >= MIN_RUN)?;
     let mut entries: Vec<Entry> = first.entries.iter().filter(|entry| entry.is_shared()).cloned().collect();

@@ -1,6 +1,6 @@
 //! Parses Kea's JSON, which may have comments, extra commas, and `<?include "FILE"?>` in place of any text.
 //!
-//! The result is the tree of a YAML document, in which numbers and truth values are texts too.
+//! The result is the same `Node` tree that the YAML parser returns, in which numbers and booleans are strings too.
 
 use std::collections::BTreeMap;
 

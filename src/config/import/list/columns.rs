@@ -40,6 +40,7 @@ pub(in crate::import) enum Column {
     BmcProtocol,
 }
 
+/// Returns `title` in lower case, with only its letters and digits.
 fn plain(title: &str) -> String {
     title.to_lowercase().replace(|c: char| !c.is_alphanumeric(), "")
 }
@@ -220,7 +221,7 @@ impl Source<'_> {
         let mut words = self.title.split(|c: char| !c.is_alphabetic());
         let is_other = [BMCS, RARE_BMCS, OTHERS].iter().any(|all| mentions(self.title, all))
             || words.any(|word| word.eq_ignore_ascii_case("ib"));
-        // What all machines share, such as their router, is no machine's own.
+        // A value that is equal in all rows, such as the router, cannot be a machine's own address.
         let is_shared =
             self.cells.len() > 1 && self.cells.iter().all(|cell| Some(cell) == self.cells.first());
         if is_other || is_shared || is_secret(self.title) {

@@ -48,7 +48,7 @@ pub(super) struct Device {
 }
 
 impl Device {
-    /// Whether the device has an IPv4 address that `subnet` lacks.
+    /// Whether the device has an IPv4 address outside `subnet`.
     pub(super) fn is_outside(&self, subnet: Ipv4Net) -> bool {
         self.address.parse::<Ipv4Addr>().is_ok_and(|address| !subnet.contains(&address))
     }

@@ -53,7 +53,8 @@ fn nic_below<'a>(all: &'a [Device], device: &'a Device) -> &'a Device {
 }
 
 impl Devices<'_> {
-    /// Returns how the configuration names a device; `None` if one of its NICs has no MAC address.
+    /// Returns how `ports` and `on` refer to a device: by a bond's name, `boot` or a MAC address.
+    /// `None` if one of its NICs has no MAC address.
     fn port(&self, device: &Device) -> Option<String> {
         if device.kind == "bond" {
             let mut ports = ports(self.all, device).peekable();
@@ -67,7 +68,7 @@ impl Devices<'_> {
         }
     }
 
-    /// Returns the fields that say what a device is, and whether they name all its NICs.
+    /// Returns the TOML fields that define a device as a bond, a VLAN or a NIC. The bool says that all its NICs are identified.
     fn kind(&self, device: &Device) -> (Vec<String>, bool) {
         let named = |device: &Device| match self.port(device) {
             Some(port) => port,
@@ -254,7 +255,7 @@ pub(super) fn convert(
     [routers, of_all(|device| &device.dns), domains]
 }
 
-/// Reports the values of `all` devices that no entry has. The machine boots over `nic`.
+/// Reports the netmasks and MAC addresses of `all` devices that cannot be carried over. The machine boots over `nic`.
 fn report(all: &[Device], nic: &Device, owner: &str, remarks: &mut Remarks) {
     for device in all {
         let line = device.line;
