@@ -101,7 +101,7 @@ pub(super) fn present(pending: &Pending<'_>, KeptChange { id, heads }: &KeptChan
     Ok(())
 }
 
-/// Says what the `chosen` heads need besides being in force in `fabric`.
+/// Warns of what the operator must still do by hand after the `chosen` heads have won a conflict.
 fn print_remaining_steps(fabric: &Fabric, chosen: &[Head]) {
     if chosen.iter().any(|head| head.name.starts_with(once::HEAD) && head.target.is_some()) {
         eprintln!(

@@ -86,6 +86,7 @@ pub(crate) fn run(args: &Args) -> anyhow::Result<()> {
         let _ = input.write_all(&keys);
         event = events.recv()?;
     }
+    // Close ipmitool's input and restore the terminal, then wait for the session to end.
     drop((input, raw));
     while !matches!(event, Event::Ended) {
         event = match events.recv_timeout(LOGOUT) {
@@ -98,7 +99,7 @@ pub(crate) fn run(args: &Args) -> anyhow::Result<()> {
     console.finish().with_context(|| name.clone())
 }
 
-/// Forwards standard input. Without a terminal the console stays open after its end, so that it can be recorded.
+/// Forwards standard input. Without a terminal the console stays open after EOF, so that its output can be recorded.
 fn read_keys(events: &SyncSender<Event>, is_terminal: bool) -> Option<()> {
     let mut buffer = [0; 256];
     while let Ok(count @ 1..) = io::stdin().read(&mut buffer) {

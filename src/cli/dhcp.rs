@@ -18,11 +18,12 @@ use super::session::{Pending, Session};
 use super::target::TargetArgs;
 use super::wait;
 
-/// How long `resume` waits: a node checks the server for 30 s.
+/// How long `resume` waits. A node looks for the other DHCP server for 30 s.
 const TIMEOUT: Duration = Duration::from_secs(40);
 /// How long `stop` waits for the reports of all nodes.
 const STOP_TIMEOUT: Duration = Duration::from_secs(20);
-/// How long no node may answer: a sick node that has not got the stop yet steps in when all others have stopped.
+/// How long all nodes must have stopped answering before `stop` reports success.
+/// A node with a fault that has not received the stop yet begins to answer when all others have stopped.
 const SETTLE: Duration = Duration::from_secs(2);
 /// What to do about nodes that do not stop.
 const REMEDY: &str = "Run `bootfabric upgrade`, or switch them off; `bootfabric status` shows their versions";
@@ -134,7 +135,7 @@ fn still_answering(names: &[String]) -> String {
     format!("these nodes still answer DHCP: {}. {REMEDY}", Printable::line(&names))
 }
 
-/// Returns what `status` says after `dhcp stop`.
+/// Returns the lines that `bootfabric status` prints while DHCP is stopped.
 pub(super) fn stopped_lines(status: &Status) -> Vec<String> {
     let mut lines = vec!["\nDHCP is stopped for all nodes, until `bootfabric dhcp resume`.".to_owned()];
     let names = answering(status);

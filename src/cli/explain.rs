@@ -67,7 +67,7 @@ pub(crate) fn run(args: &Args) -> anyhow::Result<()> {
     }
 }
 
-/// Returns the explanation of the machine of a `fleet` that an operator calls `word`.
+/// Explains one machine of the `fleet`. `word` is its name, MAC address or IP address.
 pub(super) fn one(node: &NodeArgs, fleet: &Changes, word: &str) -> anyhow::Result<Explanation> {
     explain(node, fleet, &naming::of_fleet(node, &fleet.machines, &[word]), word)
 }
@@ -82,7 +82,7 @@ fn explain(
     if directory.find(word).is_none()
         && let Some((name, address)) = naming::device(node, word)
     {
-        // A node explains a device only while its address differs.
+        // A `[device]` is not a machine. The node explains it only while it has another address than the configured one.
         return node.ask_fleet(Query::Machine { name: name.clone() }).ok().with_context(|| {
             format!("`{name}` is a device, not a machine: `bootfabric status --long` shows whether it has leased {address}")
         });

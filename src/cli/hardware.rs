@@ -105,7 +105,8 @@ pub(crate) fn run(args: &Args) -> anyhow::Result<()> {
     Ok(())
 }
 
-/// Returns the names and MAC addresses of the machines in `range`, in natural order. An address may be empty.
+/// Returns the names and MAC addresses of the machines in `range`, in natural order.
+/// The MAC address is empty if the node does not know it.
 fn choose(
     range: Option<&str>,
     configuration: &Configuration,
@@ -131,6 +132,7 @@ fn choose(
         // A machine with several boot ports is listed once for each.
         let rows = by_name.get(name).map_or(&[][..], Vec::as_slice);
         let mut macs: Vec<String> = rows.iter().filter(|row| row.online).map(|row| row.mac.clone()).collect();
+        // For an offline machine, use the port that was seen last.
         if macs.is_empty() {
             macs.push(
                 rows.iter()

@@ -109,7 +109,9 @@ fn hide_rare_options(mut command: Command) -> Command {
     command.mut_subcommands(hide_rare_options)
 }
 
-/// Names our command for that of another tool. Otherwise removes the names that no help lists from the similar ones.
+/// Improves clap's tips after an unknown subcommand.
+///
+/// If the word is a command of another tool, this suggests our equivalent. Otherwise it drops hidden names from the suggestions.
 fn correct_tips(error: &mut clap::Error, program: &Command, words: &[OsString]) {
     let Some(ContextValue::String(mistyped)) = error.get(ContextKind::InvalidSubcommand) else { return };
     let mut group = program;

@@ -1,4 +1,7 @@
 //! `bootfabric image`: build, list, show, release, compare, change, export and remove images.
+//!
+//! A `Release` is the signed description of one version for one architecture. A `Cohort` is a set of machines of one image
+//! that boot the same version for the same reason.
 
 use clap::Subcommand;
 use fabric::id::ObjectId;
@@ -141,7 +144,8 @@ pub(super) fn propose(args: Args, draft: Draft) -> anyhow::Result<()> {
     }
 }
 
-/// Returns the version of a new release of the image `name` for `arch`, if the operator names none.
+/// Chooses the version of a new build of the image `name` for `arch`, if the operator names none.
+/// If the newest version exists only for other architectures, the build joins that version.
 fn default_version(fabric: &Fabric, name: &str, arch: Arch) -> anyhow::Result<String> {
     match versions::version_to_join(fabric, name, arch)? {
         Some(version) => Ok(version),
@@ -158,7 +162,7 @@ fn last_version(fabric: &Fabric, name: &str, arch: Arch) -> anyhow::Result<Optio
 }
 
 /// Warns if version `new` is copied from an old `source`, because newer versions lack its architecture.
-/// It does not warn if the `selector` that the operator typed names a version.
+/// Does not warn if the `selector` that the operator typed names a version.
 fn warn_of_older_source(fabric: &Fabric, selector: &str, source: &Version, new: &str) -> anyhow::Result<()> {
     let all = versions::list(fabric)?;
     let mut newer = all
@@ -178,7 +182,7 @@ fn warn_of_older_source(fabric: &Fabric, selector: &str, source: &Version, new: 
     Ok(())
 }
 
-/// Returns the released versions of the image of `new` for the architectures that lack this version.
+/// Returns the released version of the same image for each architecture for which `new` does not exist.
 fn left_behind<'a>(all: &'a [Version], new: &'a Version) -> impl Iterator<Item = &'a Version> {
     let has_new =
         |arch: &str| all.iter().any(|version| version.arch == arch && version.label() == new.label());
@@ -219,7 +223,8 @@ pub(super) fn add(
     Ok(id)
 }
 
-/// Returns what the machines with the image and the architecture of `version` boot; `None` without a readable configuration.
+/// Returns which versions the machines boot that have the image and the architecture of `version`.
+/// Returns `None` if the configuration cannot be read.
 fn outlook(fabric: &Fabric, version: &Version) -> Option<Outlook> {
     let arch = model::arch::parse(&version.arch).ok()?;
     Some(Outlook::new(&fabric.choices().ok()?, &version.name, rollout::ALL, &[arch]))

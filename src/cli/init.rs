@@ -16,7 +16,7 @@ use operator::publish::Fabric;
 
 use super::output::{print_json, print_line};
 
-/// For a fabric whose machines would wait for an operator after each reboot.
+/// The note for a new fabric whose machines would wait for admission after each reboot.
 const RETURNING: &str = "\
 Note: a machine waits to be admitted again after each reboot through its firmware,
 even if it has a TPM. To let machines return unattended, choose one of these:
@@ -92,6 +92,7 @@ pub(crate) fn run(args: &Args) -> anyhow::Result<()> {
         settings.pool_first = first;
         settings.pool_last = last;
     }
+    // Every new fabric is for members only. `--private` only decides who admits them: see `admit` below.
     settings.private = true;
     settings.http_port = args.http_port;
     let trust_root = home.init(&settings)?;

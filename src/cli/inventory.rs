@@ -87,7 +87,7 @@ pub(crate) fn run(args: &Args) -> anyhow::Result<()> {
         .names()
         .map(|name| (name.to_owned(), configuration.addresses_of(name).first().copied()))
         .collect();
-    // Machines without a fixed address have one from the pool, and a running one may not have got its fixed one.
+    // Add the addresses that the node has seen: a machine may have one from the pool, even if it has a fixed one.
     let status = args.target.status(&fabric)?;
     // An operator's own computer runs no image of the fabric.
     let is_machine = |machine: &MachineEntry| !machine.name.is_empty() && !machine.image.is_empty();
@@ -197,7 +197,7 @@ fn host_entries(configuration: &Configuration, name: &str, number: Ipv4Addr) -> 
     addresses.iter().map(|address| format!("{address}\t{names}")).collect()
 }
 
-/// Returns the groups under names that Ansible takes. Warns of those that it does not.
+/// Returns the groups under their names for Ansible. Skips a group whose name is reserved or taken, with a warning.
 fn for_ansible<'a>(
     groups: BTreeMap<&str, Vec<&'a str>>,
     underscores: bool,

@@ -5,7 +5,7 @@ use std::sync::OnceLock;
 use clap::{Arg, ArgMatches};
 
 pub(super) const MESSAGE: &str = "message";
-/// The place of an option that the help lists after a command's own.
+/// The `display_order` that puts an option after a command's own options in the help.
 pub(super) const LAST: usize = 998;
 
 static CURRENT: OnceLock<Invocation> = OnceLock::new();

@@ -1,6 +1,7 @@
 //! `bootfabric key`: the operator keys of a fabric.
 //!
 //! The root key signs grants and revocations here, and all nodes enforce them.
+//! A *grant* is the root key's statement that an operator key may sign for the fabric.
 
 mod revoke;
 
@@ -234,7 +235,7 @@ fn replace(args: &ReplaceArgs) -> anyhow::Result<()> {
     let home = args.root.target.home()?;
     let session = Session::new(target, false);
     let old = home.operator().ok();
-    // A directory that is still to be restored has keys at most.
+    // Before `bootfabric restore`, the directory has no fabric, and at most keys.
     let has_fabric = home.has_keys() && (home.has_content()? || target.common.store.is_some());
     let (fabric, root, mut keys) = if has_fabric && home.trust_root().is_ok() {
         let (fabric, root) = args.root.open(&session)?;

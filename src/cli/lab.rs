@@ -1,4 +1,6 @@
 //! `bootfabric lab`: tests images and networks in local virtual machines.
+//!
+//! In a lab, a *node* is a machine or a *host*: a network namespace that runs this computer's programs.
 
 mod client;
 mod deploy;

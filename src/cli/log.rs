@@ -10,7 +10,7 @@ use tracing_subscriber::fmt::time::{FormatTime, SystemTime};
 use tracing_subscriber::fmt::{FmtContext, FormatEvent, FormatFields};
 use tracing_subscriber::{Layer, Registry};
 
-/// Returns the layer that writes the log to standard error. Only developers need the `modules` that messages come from.
+/// Returns the layer that writes the log to standard error. With `modules`, each line names its module, for developers.
 pub(super) fn layer(modules: bool) -> Box<dyn Layer<Registry> + Send + Sync> {
     let colours =
         std::io::stderr().is_terminal() && std::env::var_os("NO_COLOR").is_none_or(|value| value.is_empty());
@@ -25,7 +25,7 @@ pub(super) fn layer(modules: bool) -> Box<dyn Layer<Registry> + Send + Sync> {
     }
 }
 
-/// Begins a warning as the commands do.
+/// The log format for operators: lines begin with `Warning: ` or `Error: `, like the messages of commands.
 struct OperatorFormat {
     has_time: bool,
 }

@@ -12,7 +12,7 @@ use super::session::{Pending, Session};
 use super::target::TargetArgs;
 use super::{failure, propose};
 
-/// How often marks are signed if other commands change the same rollout meanwhile.
+/// Most attempts to sign marks. An attempt fails if another command changes the same rollout meanwhile.
 pub(super) const ATTEMPTS: usize = 3;
 
 #[derive(Debug, clap::Args)]
@@ -84,7 +84,7 @@ pub(super) fn present(
     };
     let mut signed = pending.commit().map(drop);
     for _ in 1..ATTEMPTS {
-        // An operator must see a mark that somebody else has just changed, before replacing it.
+        // Retry only if the marks themselves are unchanged: an operator must see somebody else's new mark before replacing it.
         let is_outdated =
             signed.as_ref().is_err_and(|error| failure::Kind::of(error) == failure::Kind::Outdated);
         if is_outdated && generations(&session.open()?) == generations(pending.fabric()) {

@@ -25,9 +25,9 @@ pub(super) fn find(target: &TargetArgs, names: &[String]) -> anyhow::Result<Mark
     Ok(MarkedMachines::without_node(&fabric.heads, names))
 }
 
-/// Counts the `failing` machines that no mark excuses, and names the others in a warning.
+/// Counts the `failing` machines that are not `marked`, and names the marked ones in a warning.
 ///
-/// `problem` completes "these machines".
+/// `problem` continues the sentence "these machines …", as in "did not report their hardware".
 pub(super) fn count_failures<'a>(
     marked: &MarkedMachines,
     failing: impl IntoIterator<Item = &'a str>,

@@ -232,7 +232,7 @@ pub(super) fn present_revocation(
     report(&changes.collect::<Vec<_>>(), pending.session, "revoked")
 }
 
-/// Records the keys of those `nodes` as revoked that are no members any more.
+/// Records the keys of `nodes` as revoked, except for nodes that are still members.
 /// A failure is only a warning: it must not hold up the revocation itself.
 pub(super) fn record_revoked(session: &Session, nodes: Vec<NodeId>) {
     if !nodes.is_empty()

@@ -283,10 +283,10 @@ fn runtime() -> anyhow::Result<tokio::runtime::Runtime> {
     tokio::runtime::Builder::new_current_thread().enable_all().build().context("cannot start the runtime")
 }
 
-/// Returns a runtime for `seed` and `fetch`, with a thread for every second core: the others hash and write.
+/// Returns a runtime for `seed` and `fetch`, with a thread for every second core. The other cores hash and write.
 /// With few cores one thread is faster, because it wakes no other.
 fn transfer_runtime() -> anyhow::Result<tokio::runtime::Runtime> {
-    /// As many as a node has at most.
+    /// The limit that a node's runtime has too.
     const MOST_WORKERS: usize = 8;
     match std::thread::available_parallelism().map_or(1, usize::from) / 2 {
         0 | 1 => runtime(),

@@ -13,7 +13,7 @@ use operator::publish::Fabric;
 use super::args::NodeArgs;
 use super::target::open_node;
 
-/// Returns the listed machines and those that a node has `seen`.
+/// Builds the lookup table of the listed machines and of those that a node has `seen`.
 pub(super) fn with_seen(configuration: Option<&Configuration>, seen: &[MachineEntry]) -> Directory {
     let mut directory = configuration.map_or_default(Directory::of);
     // Online machines come first: the address of an offline one may have gone to another machine.
@@ -25,7 +25,8 @@ pub(super) fn with_seen(configuration: Option<&Configuration>, seen: &[MachineEn
     directory
 }
 
-/// Returns the machines of a node's `fleet`. Reads the configuration only if the `typed` words may need it.
+/// Builds the lookup table of the `fleet`, which is all machines that a node knows.
+/// Adds the configuration only if a `typed` word is not in the fleet, and looks like an address or a domain name.
 pub(super) fn of_fleet(node: &NodeArgs, fleet: &[Machine], typed: &[&str]) -> Directory {
     let mut directory = Directory::default();
     for is_up in [true, false] {
@@ -42,7 +43,7 @@ pub(super) fn of_fleet(node: &NodeArgs, fleet: &[Machine], typed: &[&str]) -> Di
     directory
 }
 
-/// Returns name and fixed address of the device that `word` stands for in the configuration of a node.
+/// Looks `word` up among the `[device]` sections of the node's configuration. Returns the name and the fixed address.
 pub(super) fn device(node: &NodeArgs, word: &str) -> Option<(String, Ipv4Addr)> {
     let configuration = configuration(&open_node(node)?)?;
     configuration.find_device(word).map(|(name, address)| (name.to_owned(), address))

@@ -28,6 +28,7 @@ fn service_failure(socket: &Path) -> Option<String> {
     if socket != socket_path(&service::state()) {
         return None;
     }
+    // The first stage writes that file, so it exists only on a machine that the fabric has booted.
     let unit = if Path::new(paths::CONFIG).exists() { "bootfabric" } else { "bootfabric-up" };
     let mut show = Command::new("systemctl");
     let output = show.args(["show", "--property=ActiveState,SubState,NRestarts", unit]).output().ok()?;

@@ -1,4 +1,7 @@
 //! `bootfabric node`: reboot this machine, or upgrade its node.
+//!
+//! An upgrade is two handovers: this command takes over from the node, serves while the node's process executes the new
+//! program, and hands back. So the node keeps its process id.
 
 use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
@@ -131,7 +134,7 @@ fn upgrade(args: &NodeArgs, if_replaced: bool) -> anyhow::Result<()> {
     if running != Path::new(PROGRAM) && running != deleted(Path::new(PROGRAM)) {
         return switch(args, node, &exe, &own, || ());
     }
-    // The system service starts it from there.
+    // The node's service starts `PROGRAM`, so replace that file, and keep the old one for a rollback.
     let program = Path::new(PROGRAM);
     let next = program.with_extension("new");
     let old = program.with_extension("old");
@@ -156,7 +159,7 @@ fn upgrade(args: &NodeArgs, if_replaced: bool) -> anyhow::Result<()> {
 
 /// Serves in place of the process `node` until it has executed `program`. `exe` is the link to what it runs.
 ///
-/// If that process fails while it takes over again, this calls `failed`, and serves until another one takes over.
+/// If the node's process fails to take over again, this calls `failed`, and serves until another process takes over.
 fn switch(args: &NodeArgs, node: i32, exe: &Path, program: &Path, failed: fn()) -> anyhow::Result<()> {
     eprintln!("Upgrading process {node}. This waits for its running downloads.");
     let events = Events::new();
@@ -194,8 +197,8 @@ fn switch(args: &NodeArgs, node: i32, exe: &Path, program: &Path, failed: fn()) 
     print_line(&format!("process {node} now runs {shown}"))
 }
 
-/// Exits if this is the reload command of a service whose main process `node` has ended: systemd restarts a service
-/// only after that command.
+/// Exits if this is the reload command of a service whose main process `node` has ended.
+/// systemd restarts a service only after its reload command has exited.
 fn leave_to_systemd(node: i32) {
     if !std::env::var("MAINPID").is_ok_and(|main| main == node.to_string()) {
         return;

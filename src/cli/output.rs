@@ -42,7 +42,7 @@ pub(crate) fn is_verbose() -> bool {
     IS_VERBOSE.load(Ordering::Relaxed)
 }
 
-/// Lets a target such as `bootfabric::node` name the crate of that layer.
+/// Rewrites `RUST_LOG` targets such as `bootfabric::node` to the crate's name, `bootfabric_node`.
 fn with_layers(targets: &str) -> String {
     let mut targets = targets.to_owned();
     for layer in ["node", "stage", "image", "lab"] {

@@ -30,7 +30,8 @@ pub(crate) fn run(args: &Args) -> anyhow::Result<()> {
     serve(vec![args.node.state.clone()], args.port, |_| ())
 }
 
-/// Serves the page of the first of these nodes that answers, until a signal ends the program.
+/// Serves the page of the first node that answers, until a signal ends the program.
+/// `states` are the state directories of the nodes. `started` gets the page's URL.
 pub(super) fn serve(
     states: Vec<PathBuf>,
     port: Option<u16>,

@@ -23,18 +23,18 @@ use super::target::TargetArgs;
 
 /// The name of the option.
 pub(super) const OPTION: &str = "propose";
-/// The two commands with an attachment.
+/// The two commands whose proposals have an attachment: the configuration's files, or the built image.
 pub(super) const CONFIG_SET: &str = "config set";
 pub(super) const IMAGE_BUILD: &str = "image build";
 
-/// Returns the option, for each command that needs neither keys nor files of the fabric.
+/// Returns the option `--propose`. With it, a command needs neither the keys nor the files of the fabric.
 pub(super) fn option() -> Arg {
     let option = Arg::new(OPTION).long(OPTION).value_name("FILE").help_heading(None);
     let option = option.display_order(invocation::LAST - 1).value_parser(clap::value_parser!(PathBuf));
     option.help("Only write a proposal for `approve`")
 }
 
-/// Returns the options of a command that can be proposed, and leaves an entry in the log.
+/// Returns `--propose` and `--message`, for a command that can be proposed and is logged.
 pub(super) fn options() -> [Arg; 2] {
     [option(), invocation::message_option()]
 }
@@ -107,7 +107,7 @@ impl Draft {
         self.write_with(None, |_| Ok(()))
     }
 
-    /// Writes it with an `attachment`, whose bytes come from `attach`. The attachment stands for the arguments.
+    /// Writes the proposal with an `attachment`, whose bytes come from `attach`. An attachment replaces the positional arguments.
     pub(super) fn write_with(
         mut self,
         attachment: Option<Attachment>,
@@ -178,7 +178,7 @@ impl Output {
     }
 }
 
-/// Whether nothing but an earlier proposal is lost if the file at `path` is replaced.
+/// Whether the file at `path` is missing, empty or an earlier proposal, so that it may be replaced.
 fn is_replaceable(path: &Path) -> bool {
     let mut start = Vec::new();
     match File::open(path).and_then(|file| file.take(GUARD.len() as u64).read_to_end(&mut start)) {

@@ -25,7 +25,7 @@ use super::explain;
 use super::output::{print_json, print_line};
 use super::target::TargetArgs;
 
-/// Most problems whose machine the report of a fabric explains.
+/// Most problems for which the report of a whole fabric adds the details of the machine.
 const MAX_EXPLAINED: usize = 5;
 
 #[derive(Debug, clap::Args)]
@@ -110,6 +110,7 @@ fn add_fabric(document: &mut Document, target: &TargetArgs, fleet: &Changes) {
     }
     add_commands(document, target, &commands);
 
+    // Add details about this computer, if it is a machine, and about the machines with the first problems.
     let problems = fleet.overview.iter().flat_map(|overview| &overview.problems).take(MAX_EXPLAINED);
     let own = fleet.overview.as_ref().map(|overview| &overview.node);
     let is_this = |machine: &&Machine| Some(&machine.name) == own && machine.state != State::Operator;

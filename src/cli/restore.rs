@@ -75,6 +75,7 @@ pub(crate) fn run(args: &Args) -> anyhow::Result<()> {
         };
         super::runtime()?.block_on(download(restore.store(), &operator, peer, &bar))?;
     }
+    // A gap is something that a head names and the store lacks.
     let gaps = gaps::of_store(restore.store(), trust_root)?;
     // With --peer, the download has checked the configuration, and no better source exists for other gaps.
     if let Some(file) = &args.file

@@ -1,7 +1,7 @@
 //! `bootfabric rollout`: rolling upgrades of a group of machines.
 //!
-//! The operator's key signs what the machines then do by themselves. `status`, `log` and `hold` work
-//! on every node without it.
+//! The operator signs a rollout, and the machines then carry it out by themselves. `status`, `log` and `hold` work
+//! on every node, without an operator key.
 
 pub(super) mod commands;
 pub(super) mod print;
@@ -323,7 +323,7 @@ fn status(args: &StatusArgs) -> anyhow::Result<()> {
             watch.map_or_else(|| known.verdict(), |watch| wait::verdict(known, watch))
         };
         let verdict = rollouts.iter().map(judge).max().unwrap_or(RolloutVerdict::Done);
-        // A machine that this node cannot reach may not hang.
+        // During an outage of this computer's node, a healthy machine can look hung, so reset none.
         let can_judge = watch.is_none_or(|watch| watch.outage().is_none());
         let is_resetting =
             has_reader && can_judge && resets.as_mut().is_some_and(|resets| resets.reset_next(&rollouts));

@@ -64,7 +64,7 @@ impl SecretArgs {
         if self.are_assumed {
             return Folder::read_with(path, Some(&|name| Ok(format!("<{name}>\n").into_bytes())));
         }
-        // A user who may only check files cannot read the command, and has no key for it either.
+        // Use the remembered command only with an operator key. A user who may only check files cannot read that command.
         let home = self.home.as_ref().filter(|home| home.operator().is_ok());
         let Some(home) = home else { return Folder::read(path) };
         let Some(remembered) = home.secret_command()? else { return Folder::read(path) };
@@ -109,6 +109,7 @@ impl SecretArgs {
         self.printed.lock().unwrap_or_else(PoisonError::into_inner).keys().cloned().collect()
     }
 
+    /// Returns the secret `name` from the cache, or else calls `run` and caches its output.
     fn ask(&self, name: &str, run: impl FnOnce() -> anyhow::Result<Vec<u8>>) -> anyhow::Result<Vec<u8>> {
         let mut printed = self.printed.lock().unwrap_or_else(PoisonError::into_inner);
         if let Some(content) = printed.get(name) {
@@ -122,7 +123,8 @@ impl SecretArgs {
 
 /// Runs the command that `home` has `remembered` for the secret `name`.
 fn run_remembered(home: &Home, remembered: &SecretCommand, name: &str) -> anyhow::Result<Vec<u8>> {
-    // A job's checkout may be gone. In another directory, a relative path could name another secret.
+    // The directory may be gone, like the checkout of a CI job. Use `/` then: in the current directory, a relative path
+    // could name another secret.
     let directory = if remembered.directory.is_dir() { &remembered.directory } else { Path::new("/") };
     run(&remembered.command, Some(directory), name).with_context(|| {
         format!(

@@ -1,4 +1,6 @@
 //! `bootfabric seed`: serves files to many machines, without a fabric.
+//!
+//! It prints a *ticket* for each file: the file's hashes and size, and this computer's addresses, for `bootfabric fetch`.
 
 use std::net::SocketAddrV4;
 use std::path::{Path, PathBuf};

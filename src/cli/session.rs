@@ -1,6 +1,9 @@
 //! Executes a [`Request`]: collects the fabric's state, prints the plan's notes, asks for confirmation, and commits.
 //!
 //! No rule is here. `operator::plan` decides, and `operator::commit` publishes.
+//!
+//! A *plan* is the change that a request leads to. The `present` function of each command commits it, and prints the outcome.
+//! The *reach* of a change is how many machines have received it.
 
 mod delivery;
 mod lookups;
@@ -30,7 +33,7 @@ use crate::cli::secret_command::SecretArgs;
 use crate::cli::target::{TargetArgs, warn_of_conflicts};
 use crate::cli::{boot, config, conflict, dhcp, image, invocation, mark, member, power, rollout};
 
-/// How long a node may take to catch up. It gives up sooner.
+/// Timeout for the node to fetch what its peers know. The node's own timeout is shorter.
 const CATCH_UP_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// One command that signs, from its first look at the fabric to its last change.
@@ -50,7 +53,8 @@ pub(super) struct Session {
     delivery: RefCell<Option<Delivery>>,
     /// The warnings that the command has printed.
     warned: RefCell<BTreeSet<String>>,
-    /// Held from a plan to its commit under a policy. Two proposals at once could each stay within the limits, and exceed them together.
+    /// The proposer's lock, held from a plan to its commit if a policy approves.
+    /// Two proposals at once could each stay within the policy's limits, and exceed them together.
     turn: RefCell<Option<File>>,
 }
 
@@ -166,7 +170,7 @@ impl Session {
         self.plan(request, |pending, outcome| pending.commit_quietly().map(|_| outcome))
     }
 
-    /// Plans `request`, prints the notes, and leaves the rest to `then`.
+    /// Plans `request`, prints the plan's notes, and passes the plan to `then`, which may commit it.
     pub(super) fn plan<T>(
         &self,
         request: Request,
@@ -233,7 +237,7 @@ impl Session {
         Ok(())
     }
 
-    /// Does what follows each change.
+    /// Cleans up after a change: warns of conflicts, updates `fabric.toml`, and archives old heads.
     fn tidy(&self) {
         let Ok(changed) = self.open() else { return };
         warn_of_conflicts(&changed);

@@ -16,7 +16,7 @@ use super::transfer_bar::TransferBar;
 
 /// Bytes of headers in a full segment on Ethernet: Ethernet, IPv4, TCP with timestamps.
 const HEADERS: u32 = 66;
-/// The options that the models of firmware and of a central server do not know.
+/// The options that conflict with `--cold-start`, whose models of firmware and of a central server do not support them.
 const FAULTS: [&str; 12] = [
     "racks",
     "oversubscription",

@@ -132,7 +132,7 @@ fn show(args: &Args) -> anyhow::Result<()> {
         }
     }
     let unreadable = "the node's status cannot be read: use the program that the node runs";
-    // The program reads a status from text anyway. Reading it from a `Value` would double that code.
+    // Go through text: the program has that deserializer anyway, and one for a `Value` would duplicate its code.
     let mut status: Status = serde_json::from_str(&answer.to_string()).context(unreadable)?;
     let versions = Versions::deserialize(&answer).context(unreadable)?;
     let behind = Behind::find(node, &versions, &status.images);
@@ -147,7 +147,7 @@ fn show(args: &Args) -> anyhow::Result<()> {
     let main = MainAddresses::new(&answer);
     let is_dhcp_stopped = answer["dhcp_stopped"] == true;
     if is_dhcp_stopped {
-        // The node gives no boot files either.
+        // Hide the usual DHCP line: the node gives neither addresses nor boot files.
         status.dhcp = None;
     }
     let fleet = everything()?;

@@ -1,4 +1,6 @@
 //! `bootfabric store`: list, check, pin and collect the content of a store.
+//!
+//! Here a *pin* is an operator's name that protects a blob or an object from garbage collection, as a store head does.
 
 use clap::Subcommand;
 use fabric::store::{Item, StoreError};

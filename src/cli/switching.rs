@@ -50,7 +50,7 @@ impl Switched {
         note_pins(&fleet);
         let mut marked_machines = excuses(&session.target, &names, &results);
         if matches!(action, Action::On(_) | Action::Cycle(_)) {
-            // These actions are meant for machines that are off.
+            // These actions are meant for machines that are off, so only the mark `repair` excuses a failure.
             marked_machines = marked_machines.in_repair();
         }
         let switched = Self { bmcs, action, names, results, marked_machines };
@@ -62,7 +62,7 @@ impl Switched {
         self.names.iter().zip(&self.results)
     }
 
-    /// Tells the fabric which machines are off on purpose, and which will boot.
+    /// Signs marks for the switched machines, which say whether they are off on purpose or about to boot.
     fn mark(&self, session: &Session, reason: &str) {
         let kind = match self.action {
             Action::Off => Kind::Off,

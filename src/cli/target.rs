@@ -1,5 +1,7 @@
-//! The fabric that an operator's command reads: through this machine's node, or in the fabric's own store if no node
-//! has it open. A [`Session`](super::session::Session) changes it.
+//! Opens the fabric that an operator's command works on (its *target*), and queries this machine's node about it.
+//!
+//! If a node of that fabric runs here, the command reads the node's store; otherwise the store in the fabric's directory.
+//! A [`Session`](super::session::Session) changes the fabric.
 
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex, PoisonError};
@@ -42,7 +44,7 @@ pub(super) fn open_node(node: &NodeArgs) -> Option<Fabric> {
     Fabric::of(Store::open_reader(&store, StoreOptions::default()).ok()?, trust_root).ok()
 }
 
-/// Brings the public description in the fabric's directory up to date. A failure is only a warning.
+/// Updates `fabric.toml`, the public description in the fabric's directory. A failure is only a warning.
 pub(super) fn describe(home: &Home, fabric: &Fabric) {
     let described = fabric.settings().and_then(|settings| home.describe(fabric.trust_root, &settings));
     if let Err(error) = described {
@@ -153,7 +155,7 @@ impl TargetArgs {
 
     /// Returns the store of this machine's node, if it belongs to the fabric and no other store was named.
     pub(super) fn node_store(&self, trust_root: &TrustRoot) -> anyhow::Result<Option<PathBuf>> {
-        // The node of another user does not concern a fabric that this user made.
+        // Ignore an inaccessible socket: another user's node does not concern a fabric that this user made.
         if !is_served(&socket_path(&self.node.state)).unwrap_or(false) {
             return Ok(None);
         }

@@ -14,7 +14,7 @@ impl Mode {
         Self::enter(cfmakeraw)
     }
 
-    /// Shows nothing of a line but its end.
+    /// Turns off the echo, except for the newline, as for a password.
     pub(super) fn hidden() -> anyhow::Result<Self> {
         Self::enter(|mode| {
             mode.local_flags.remove(LocalFlags::ECHO);

@@ -94,7 +94,7 @@ pub(crate) struct AgentArgs {
 const WORKERS: (usize, usize) = (2, 8);
 /// How long a thread for blocking work waits for more. Each has a heap of its own, which it cannot trim while it waits.
 const IDLE_THREAD: Duration = Duration::from_millis(500);
-/// Environment variable by which `up` tells its next program to go on printing events.
+/// Environment variable that tells the new program to continue printing events after an upgrade.
 const PRINTS_EVENTS: &str = "BOOTFABRIC_PRINTS_EVENTS";
 
 fn runtime() -> anyhow::Result<tokio::runtime::Runtime> {
@@ -124,7 +124,7 @@ pub(crate) fn run(args: Args) -> anyhow::Result<()> {
     }
     convert_old(&home, &store)?;
     let name = args.name.unwrap_or_else(host_name);
-    // Commands and successors get these paths from the node, and may run in another directory.
+    // Make the paths absolute: commands and upgraded nodes get them from this node, and may run in another directory.
     let mut config = NodeConfig {
         address: args.address,
         state: absolute_state(args.node.state)?,

@@ -132,7 +132,7 @@ fn step(session: &Session, request: &mut Upgrade) -> anyhow::Result<Upgrading> {
         }
         if pending.commit_quietly()?.is_some() {
             session.warn_of_reach();
-            // The fabric's store has taken them.
+            // The new blobs are in the fabric's store, so later steps need not deliver them again.
             request.blobs = None;
         }
         request.confirmed.get_or_insert_default().extend(upgrading.reboots().map(str::to_owned));

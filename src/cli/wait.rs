@@ -77,7 +77,7 @@ pub(super) fn until<T>(
     }
 }
 
-/// Returns the changes after the `known` ones, or else everything.
+/// Returns the changes after the `known` ones, or the whole state without `known`. Retries while the node restarts.
 pub(super) fn next(node: &NodeArgs, known: Option<&Changes>) -> anyhow::Result<Changes> {
     let query = Query::Changes { since: known.map(|known| known.cursor), wait: TICK };
     let mut failed_at = None;

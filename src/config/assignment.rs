@@ -42,7 +42,7 @@ impl<'a> Assignment<'a> {
         Self { unsigned, content }
     }
 
-    /// Returns why a machine cannot boot it. `None` stands for the machines that the configuration does not list.
+    /// Returns why `machine` cannot boot the image. A `machine` of `None` stands for all unlisted machines.
     pub fn obstacle(&self, machine: Option<&str>) -> Option<String> {
         if self.unsigned.as_ref().is_some_and(|names| machine.is_none_or(|name| !names.contains(name))) {
             return Some(SECURE_BOOT.to_owned());

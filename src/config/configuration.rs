@@ -35,6 +35,8 @@
 //! `docs/03-configuration/02-machines.md` describes the format.
 //!
 //! A *text* is a TOML file of the configuration. A *layer* is the settings of one section, such as `[all]` or a group.
+//! *Strangers* are machines that the configuration does not list. A machine name of `None` stands for them.
+//! A *device* is a host with a DHCP reservation that is not a machine.
 
 pub(crate) mod admission;
 pub mod bmc;
@@ -149,7 +151,7 @@ pub struct Configuration {
     pub(crate) files: Arc<ConfigurationFiles>,
     /// The names of the secret files.
     secrets: Arc<BTreeSet<String>>,
-    /// Whether every member can read something in it that users must not.
+    /// Whether the configuration holds something that every member can read, but users must not.
     has_secrets: bool,
 }
 
@@ -283,7 +285,8 @@ impl Configuration {
         Self { files: Arc::new(without_texts(files)), secrets, has_secrets, ..self }
     }
 
-    /// Returns what [`Self::read`] gives for `files` that have the same texts and names, without parsing them again.
+    /// Returns a copy with the contents of `files`, whose texts and file names must be unchanged.
+    /// The result equals that of [`Self::read`], without parsing the texts again.
     #[must_use]
     pub fn with_contents(&self, files: &ConfigurationFiles) -> Self {
         let others = Arc::new(without_texts(&stored::as_written(files)));
@@ -338,7 +341,7 @@ impl Configuration {
         groups.chain(own.filter_map(|index| Some(&self.list.sections.get(*index)?.layer)))
     }
 
-    /// Returns a copy in which an unlisted host has the settings of `groups`, although templates list it in none of them.
+    /// Returns a copy in which an unlisted host gets the settings of `groups`. Templates do not list it as their member.
     ///
     /// # Errors
     /// If one of them is neither `all` nor a group.
@@ -466,7 +469,7 @@ impl Configuration {
             .collect()
     }
 
-    /// Returns all configured MAC addresses, each with the name of its node.
+    /// Returns all configured MAC addresses, each with the name of its machine.
     pub fn by_hardware(&self) -> impl Iterator<Item = (ClientKey, &str)> {
         self.list.reservations.machines().filter_map(|(client, name)| match client {
             ClientMatch::Hardware(key) => Some((*key, name)),
@@ -553,7 +556,7 @@ impl Configuration {
         self.len() > 0
     }
 
-    /// Returns the name of the node that has this MAC address or UUID.
+    /// Returns the name of the machine that has this MAC address or UUID. The UUID matches in both byte orders.
     pub fn name_of(&self, mac: Option<ClientKey>, uuid: Option<MachineId>) -> Option<&str> {
         let by = |client: ClientMatch| self.list.reservations.machine_of(&client);
         mac.and_then(|mac| by(ClientMatch::Hardware(mac)))
@@ -561,14 +564,14 @@ impl Configuration {
             .or_else(|| uuid.and_then(|uuid| by(ClientMatch::Machine(uuid.swapped()))))
     }
 
-    /// Returns the kernel arguments of a node, or of unlisted machines.
+    /// Returns the kernel arguments of a machine, or of unlisted machines.
     /// The release's own arguments are not included.
     pub fn kernel_args(&self, name: Option<&str>) -> &str {
         let machine = name.and_then(|name| self.list.machines.get(name));
         machine.map_or(&self.kernel_args, |machine| &machine.kernel_args)
     }
 
-    /// Returns the image of a node, or of unlisted machines: `NAME` or `NAME@VERSION`. `None` means the
+    /// Returns the image of a machine, or of unlisted machines: `NAME` or `NAME@VERSION`. A result of `None` means the
     /// fabric's default image.
     pub fn image_of(&self, name: Option<&str>) -> Option<&str> {
         let own = name.and_then(|name| self.list.machines.get(name)?.image.as_ref());

@@ -21,7 +21,7 @@ use crate::cli::session::{Pending, Session};
 use crate::cli::target::warn_of_conflicts;
 
 impl SetArgs {
-    /// Begins the command.
+    /// Creates the session that signs for this command.
     pub(super) fn session(&self) -> Session {
         Session::new(&self.files.target, self.yes).with_secrets(&self.secrets)
     }
@@ -38,7 +38,7 @@ impl SetArgs {
             source,
             checks: self.files.checks.into(),
             parent: self.parent.clone(),
-            // Without a terminal, nobody would read the warning.
+            // Without a terminal nobody would read a warning about undoing another operator's change, so that is an error.
             no_undo: self.no_undo || self.parent.is_none() && !std::io::stdin().is_terminal(),
             subnet: self.subnet,
             allowed: self.allow.harms.clone(),
@@ -47,7 +47,7 @@ impl SetArgs {
     }
 }
 
-/// Writes the files at `path` into a proposal. They travel without their secrets, which the approver adds.
+/// Writes the files at `path` into a proposal, without their secrets. The approver adds the secrets.
 pub(super) fn propose(path: &Path, draft: Draft) -> anyhow::Result<()> {
     let files = Folder::read_without_secrets(path).map_err(|error| listed(path, error))?;
     let encoded = encode_configuration(&files)?;
@@ -113,6 +113,7 @@ fn effects(pending: &Pending<'_>, configured: &Configured) -> anyhow::Result<Opt
     Ok(Some(Effects::new(fabric, &old, &new, &pending.session.roots, *is_thorough)))
 }
 
+/// Prints how the new configuration differs from the active one. Nothing is shortened for a person who approves a proposal.
 pub(in crate::cli) fn print_changes(session: &Session, changes: &Changes) -> anyhow::Result<()> {
     let Changes { now, next, is_encrypted_again } = changes;
     let changes = now.changes_to(next);

@@ -1,4 +1,4 @@
-//! A minimal root that stands in for an image in `bootfabric config render`, and for one that is not in the store.
+//! Writes a minimal root filesystem that stands in for an image: in `bootfabric config render`, and if the store lacks the image.
 
 use std::collections::BTreeSet;
 use std::os::unix::fs::{PermissionsExt, symlink};
@@ -6,7 +6,7 @@ use std::path::Path;
 
 use config::configuration::system::{Os, System};
 
-/// The ID of each account that only the image can have.
+/// The placeholder uid and gid of accounts that the configuration expects the image to define.
 pub(super) const UNKNOWN_ID: u32 = 65_533;
 
 /// Returns the lines of `/etc/passwd` and of `/etc/group` for the owners of files that the configuration does not make.
@@ -74,6 +74,7 @@ pub(super) fn write(root: &Path, system: &System, os: &Os) -> anyhow::Result<()>
                 .keys()
                 .any(|path| path.contains("/systemd/") && path.ends_with(&format!("/{name}")))
     };
+    // Write a stub for each unit that the configuration names, but defines neither directly nor by a template.
     for name in system.units.keys().filter(|name| !is_configured(name)) {
         let instance =
             name.split_once('@').and_then(|(prefix, rest)| Some((prefix, rest.rsplit_once('.')?.1)));

@@ -22,7 +22,7 @@ use crate::cli::{time, wait};
 
 /// How long the node may take to apply what an operator has just signed.
 const CATCH_UP: Duration = Duration::from_secs(5);
-/// How long `--wait` waits for offline machines if the fault may be that of this computer's node, or if all nodes restart.
+/// How long `--wait` waits for offline machines if this computer's node itself has an outage, or if all nodes restart.
 const REJOIN: Duration = Duration::from_secs(30);
 /// How long `--wait` waits for a machine that asks to be admitted. One that has just been admitted asks every 10 s.
 const ADMISSION: Duration = Duration::from_secs(15);
@@ -45,7 +45,7 @@ pub(super) struct Args {
     target: TargetArgs,
 }
 
-/// Since when each machine has been in a failure that may end by itself: by its id, and by the step that it retries.
+/// When each failure that may end by itself was first seen. The key is the machine's id and the step that it retries.
 #[derive(Default)]
 struct Retries(BTreeMap<(String, Option<u16>), Duration>);
 
@@ -98,7 +98,7 @@ pub(super) fn run(args: &Args) -> anyhow::Result<()> {
     if args.wait { verdict(&summary, overview, args) } else { Ok(()) }
 }
 
-/// Waits until no machine is left that may still apply the configuration by itself. Returns what the node says then.
+/// Waits until no machine is left that may still apply the configuration by itself. Returns the last state of all machines.
 fn wait_for_machines(
     args: &Args,
     fabric: &Fabric,
@@ -139,7 +139,7 @@ fn wait_for_machines(
     })
 }
 
-/// Whether the active configuration has changed IPv4 or IPv6. All nodes restart for that.
+/// Whether the active configuration has switched IPv4 on or off, or changed an IPv6 prefix. All nodes restart for that.
 fn changes_families(fabric: &Fabric) -> anyhow::Result<bool> {
     let settings = fabric.settings()?;
     let Some(previous) = settings.previous else { return Ok(false) };
@@ -192,7 +192,7 @@ fn to_json(summary: &Summary<'_>, overview: &Overview, id: fabric::id::ObjectId)
     })
 }
 
-/// Fails unless all machines that count have applied the configuration.
+/// Fails unless all machines have applied the configuration. Ignores those marked as off or in repair.
 fn verdict(summary: &Summary<'_>, overview: &Overview, args: &Args) -> anyhow::Result<()> {
     let generation = summary.generation;
     let all = summary.counted().count();

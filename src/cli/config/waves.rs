@@ -46,7 +46,7 @@ pub(super) struct Waves {
     pub(super) rollout: Rollout,
     /// The machines that take turns, in their order.
     machines: Vec<String>,
-    /// Whether all have had them.
+    /// Whether all machines have had their turns.
     pub(super) done: bool,
 }
 
@@ -72,7 +72,8 @@ pub(super) fn describe(session: &Session, InWaves { rollout, machines, rules, ..
     eprintln!("  where a reboot is needed, {}", print::reboot_method(rollout));
 }
 
-/// Waits for signed `waves`, unless the operator does not want that, and finishes them. `target` must be active in the end.
+/// Waits for the signed `waves` and finishes them, except with `--no-wait`.
+/// Fails if other settings than `target` are active after the wait.
 pub(super) fn follow(session: &Session, waves: InWaves, target: &Settings) -> anyhow::Result<Waves> {
     let InWaves { rollout, machines, after_signing, .. } = waves;
     match &after_signing {
@@ -85,7 +86,7 @@ pub(super) fn follow(session: &Session, waves: InWaves, target: &Settings) -> an
                      `bootfabric rollout hold` stops them."
                 );
             }
-            // Otherwise another command has ended them, and the active settings tell how.
+            // `Finished` means that another command has ended the waves. The check below shows with which result.
             if wait::until_done(session, &rollout)?.rollout.action != Action::Finished {
                 wait::finish(session, &rollout, allowed)?;
             }

@@ -9,7 +9,7 @@ const HEADER: &str = "name,mac,vendor,model,serial,uuid,firmware,firmware_type,s
                       sockets,cores,threads,memory_mib,memory,gpus,cards,disks,ports,bmc,switch,switch_port,problem";
 /// Separates several values in a cell.
 const SEPARATOR: &str = " | ";
-/// The words that a spreadsheet accepts in a number, a date or a truth value; those of months also by their start.
+/// The words that a spreadsheet accepts in a number, a date or a Boolean. Abbreviations such as `jan` count too.
 const WORDS: &str = "e t am pm true false january february march april may june july august september october \
                      november december";
 

@@ -1,4 +1,6 @@
-//! Shows equal machines once, and the others of the same model by their differences. Does no I/O.
+//! Formats the output of `bootfabric hardware`. Does no I/O.
+//!
+//! For each model it shows the most common hardware once, and for the other machines only their differences from that.
 
 use std::cmp::Reverse;
 use std::collections::BTreeMap;
@@ -12,7 +14,7 @@ use super::Machine;
 /// Most differing memory modules that are listed. Beyond that, the line for the whole memory says more.
 const MAX_MODULES: usize = 8;
 
-/// Machines with the same lines.
+/// Machines with identical hardware: they have the same `lines`.
 struct Kind<'a> {
     lines: Vec<Line>,
     names: Vec<&'a str>,
@@ -85,7 +87,7 @@ fn difference(usual: &[Line], other: &[Line]) -> Vec<String> {
     all.into_iter().map(|(sign, line)| shown(sign, line)).collect()
 }
 
-/// Returns a row for each machine, with what is its own.
+/// Returns a table of what is unique to each machine: serial number, BMC address and switch ports.
 fn table(machines: &[(&str, &Hardware)]) -> Vec<String> {
     let mut table = Table::titled(&["NAME", "SERIAL", "BMC", "SWITCH PORT"]);
     for (name, hardware) in machines {

@@ -17,7 +17,7 @@ pub(super) fn lines(machines: &[&Machine]) -> Vec<String> {
         let Some(hardware) = report.hardware.as_ref().filter(|_| last != Some(name)) else { continue };
         last = Some(name);
         let processors = &hardware.processors;
-        // Slurm drains a node that has less than its `RealMemory`, and the next kernel may keep a little more.
+        // Subtract 1 %: Slurm drains a node that has less than its `RealMemory`, and a later kernel may reserve more.
         let memory = (hardware.memory.usable >> 20) * 99 / 100 / STEP * STEP;
         // AMD's Instinct GPUs have the PCI class of accelerators.
         let is_instinct = |card: &Card| card.kind == "accelerator" && card.id.starts_with("1002:");

@@ -106,6 +106,7 @@ pub(super) struct BuildArgs {
 pub(super) fn run(args: BuildArgs, draft: Option<Draft>) -> anyhow::Result<()> {
     let source = args.source;
     if draft.is_none() {
+        // Fail before the build if this computer has no key to sign it.
         args.target.home()?.operator()?;
     }
     let mut recipe = match &source {
@@ -157,7 +158,7 @@ pub(super) fn run(args: BuildArgs, draft: Option<Draft>) -> anyhow::Result<()> {
     }
     let bars = Bars::default();
     let private = destination.is_private;
-    // Checked before the source, which can take minutes.
+    // These checks run before the source is opened or installed, which can take minutes.
     let check_version = |cmdline: &str| {
         let published =
             last.as_ref().and_then(|last| last.release.as_ref()).map_or("", |release| &release.cmdline);
@@ -244,7 +245,7 @@ struct NewImage {
     reused_system: bool,
 }
 
-/// Checks the parts of `request` that need no root.
+/// Checks the parts of `request` that do not depend on the root filesystem.
 fn check_parts(request: &BuildRequest) -> anyhow::Result<()> {
     check(request)?;
     let loaders = request.loaders.iter().map(|loader| (loader.name.as_str(), loader.path.as_path()));
@@ -254,7 +255,7 @@ fn check_parts(request: &BuildRequest) -> anyhow::Result<()> {
     Ok(())
 }
 
-/// Makes the root and the kernel of `request` from a recipe. Returns whether it could `reuse` a system of the `cache`.
+/// Installs a recipe, and sets the root and the kernel of `request`. Returns whether it reused a system of the `cache`.
 fn install(
     mut recipe: Recipe,
     request: &mut BuildRequest,
@@ -278,7 +279,8 @@ fn install(
     Ok(reused)
 }
 
-/// Adds to `options` those of the `last` version, and returns them. A recipe has all its options, so it only gets a warning.
+/// Fills unset `options` from the `last` version, and returns the inherited ones as flags.
+/// A recipe must state all its options, so it inherits none, and only gets a warning.
 fn follow(last: &Version, options: &mut Options, is_recipe: bool, place: &BuildStore) -> Option<Vec<String>> {
     let label = last.label();
     let Some(release) = &last.release else {
@@ -322,7 +324,7 @@ fn named_accounts(fabric: &Fabric, selector: &str, arch: Arch) -> anyhow::Result
     Ok((version.label(), root.accounts))
 }
 
-/// Returns the newest version of the image `name` whose root is here, and its accounts.
+/// Returns the newest version of the image `name` whose root is in this store, and its accounts.
 fn last_accounts(fabric: &Fabric, name: &str, arch: Arch) -> anyhow::Result<Option<(String, Accounts)>> {
     let mut all = versions::list(fabric)?;
     all.retain(|version| version.name == name && version.arch == arch.to_string() && !version.is_foreign());

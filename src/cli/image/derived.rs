@@ -1,4 +1,4 @@
-//! `bootfabric image build` for a recipe with `from`: another image with a changed root.
+//! `bootfabric image build` for a recipe with `from`: applies the recipe to the root of an existing image, the *base*.
 
 use anyhow::{Context, ensure};
 use fabric::trust::{Release, Statement};
@@ -62,6 +62,7 @@ impl<'a> Derived<'a> {
             "each build would change its own result again: give the image another name, or write `from = \"{}\"`",
             found.label()
         );
+        // Encoding validates the new name and version.
         Release { name, version: update.version.clone(), ..base.clone() }.to_payload()?;
         eprintln!("Derives the image from {}.", found.label());
         Ok(Self { recipe, program: Program::choose(base.arch, program.as_deref())?, base, update })

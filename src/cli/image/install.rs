@@ -65,6 +65,7 @@ pub(crate) fn run(args: &InstallArgs) -> anyhow::Result<()> {
     for (name, bytes) in grub::parts()? {
         std::fs::write(loader.join(name), bytes)?;
     }
+    // Whether the disk can be upgraded later. If not, it gets no GRUB configuration (`SELECT`) to choose between two slots.
     let takes_versions = match slots::check_first_stage(&store.join("blobs").join(&image.first_stage)) {
         Err(error) if error.is::<Unfit>() => false,
         checked => checked.map(|()| true)?,

@@ -31,7 +31,7 @@ pub(super) struct Use<'a> {
     machines: &'a [String],
     /// Whether the machines that the configuration does not list boot the version for this reason.
     unlisted: bool,
-    /// False if their steps in a rollout decide between this version and another.
+    /// False if a machine's progress in a rollout decides whether it boots this version or another one.
     pub(super) certain: bool,
 }
 

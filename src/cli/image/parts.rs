@@ -77,7 +77,7 @@ pub(super) struct Parts {
 }
 
 impl Parts {
-    /// Returns them as options, with that of `--shim`.
+    /// Converts these arguments to build options. `shim` is the value of `--shim`.
     pub(super) fn options(self, shim: bool) -> Options {
         let no_firmware = self.no_firmware.then_some(FirmwareSource::None);
         Options {

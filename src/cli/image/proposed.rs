@@ -91,6 +91,7 @@ impl Destination {
 }
 
 /// Writes a `release` that was built in `place` into a proposal.
+/// `has_version` says whether the proposer has named the version. Otherwise the approver's computer chooses it.
 pub(super) fn write(
     draft: Draft,
     place: &BuildStore,

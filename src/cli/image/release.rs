@@ -95,7 +95,7 @@ pub(in crate::cli) fn present(pending: &Pending<'_>, released: &[Version]) -> an
         .print_json(&changed.map(|version| Listed::new(version, &all, &cohorts)).collect::<Vec<_>>())
 }
 
-/// Names the machines that boot something else once before that.
+/// Names the machines with a pending one-time boot (an *order*). They boot the released version only after that.
 fn print_orders(target: &TargetArgs, fabric: &Fabric) -> anyhow::Result<()> {
     // Only a node knows which orders still count.
     if once::signed(&fabric.heads, operator::publish::now()).is_empty() || target.status(fabric)?.is_none() {

@@ -43,7 +43,8 @@ impl Report<'_> {
         Ok(value)
     }
 
-    /// Prints the version to standard output, and warnings to standard error. With `--json`, only what that lacks.
+    /// Prints the version to standard output, and warnings to standard error.
+    /// With `--json` it prints only the warnings about the network, which the JSON lacks.
     pub(super) fn print(&self, target: &TargetArgs) -> anyhow::Result<()> {
         let fabric = target.open()?;
         let of_network = network_warnings(&fabric, &self.built.release)
@@ -113,7 +114,7 @@ impl Report<'_> {
                 last.label()
             );
         }
-        // Without the file, the next build prints all.
+        // A failure is harmless: without the file, the next build prints all warnings.
         let _ = fs::create_dir_all(directory).and_then(|()| fs::write(file, record));
     }
 }

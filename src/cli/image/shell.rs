@@ -84,7 +84,7 @@ pub(super) fn run(args: &ShellArgs) -> anyhow::Result<()> {
     versions::check_new(&fabric, name, &version, release.arch)?;
     versions::check_kind(&fabric, name, false)?;
     super::warn_of_older_source(&fabric, &args.name, &found, &version)?;
-    // What can be checked is checked before the operator begins to work.
+    // Fail early, before the operator begins to work. Encoding the release validates its name and version.
     Release { name: name.clone(), version: version.clone(), ..release.clone() }.to_payload()?;
     secure_boot::check(&fabric, &Keys::of(&args.target.home()?), &release.cmdline)?;
     secure_boot::check_arch(&fabric, release.arch)?;
@@ -95,7 +95,7 @@ pub(super) fn run(args: &ShellArgs) -> anyhow::Result<()> {
         (!args.discard).then(|| Program::choose(release.arch, args.program.as_deref())).transpose()?;
     let rebuild =
         program.as_ref().map(|program| Rebuild::prepare(&release, program, &build_store)).transpose()?;
-    // For resumed changes, any version after their own counts as a colleague's.
+    // With `--resume`, `check_colleagues` treats any version newer than the changed one as another operator's work.
     let last = if args.resume.is_some() { None } else { last_version(&fabric, name, release.arch)? };
     if let Some(last) = last.as_ref().filter(|_| derived_image.is_some()) {
         eprintln!(
@@ -122,7 +122,7 @@ pub(super) fn run(args: &ShellArgs) -> anyhow::Result<()> {
     if args.command.is_empty() && !args.discard {
         let otherwise = if args.resume.is_some() { "keeps them unsaved" } else { "discards them" };
         eprintln!("`exit 0` saves your changes as {name}@{version}, and `exit 1` {otherwise}.");
-        // The operator's connection may break.
+        // Keep the changes for `--resume`, in case the operator's connection breaks.
         unsaved.directory.keep()?;
     }
     let had_terminal = args.command.is_empty() && std::io::stdin().is_terminal();

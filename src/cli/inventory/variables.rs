@@ -55,7 +55,7 @@ fn check_name(name: &str) -> Result<(), &'static str> {
 /// Returns a value of the configuration as Ansible gets it.
 fn converted(value: toml::Value) -> Result<Value, &'static str> {
     let plain = |text: String| {
-        // A playbook may join a text with the next one.
+        // A final `{` counts too: a playbook may concatenate this text with another one.
         let is_template = ["{{", "{%", "{#"].iter().any(|start| text.contains(start))
             || text.ends_with('{')
             || text.starts_with("#jinja2:");
@@ -98,7 +98,7 @@ impl Host<'_> {
     }
 }
 
-/// Whether a text stays itself without quotes.
+/// Whether Ansible reads `text` as this very string even without quotes.
 fn is_no_literal(text: &str) -> bool {
     let is_word = text.starts_with(|c: char| c.is_ascii_lowercase() || c == '/')
         && text.chars().all(|c| c.is_ascii_alphanumeric() || "_-./".contains(c));
@@ -111,7 +111,7 @@ fn literal(value: &Value) -> String {
         Value::Null => "None".to_owned(),
         Value::Bool(is) => if *is { "True" } else { "False" }.to_owned(),
         Value::Number(number) => number.to_string(),
-        // Python has the escapes of JSON, and three more line ends.
+        // Python understands JSON's escapes, but treats three more characters as line ends, so escape them too.
         Value::String(_) => value
             .to_string()
             .replace('\u{85}', r"\x85")

@@ -47,7 +47,7 @@ pub(super) fn run(args: &Args) -> anyhow::Result<()> {
         })?;
         record_revoked(&session, exposure.nodes());
     }
-    // Nodes know an order by the hash of its head, which the root key has signed again.
+    // Repeat the key's pending one-time boots. Nodes identify one by the hash of its head, which the root key has signed again.
     for (image, machines) in orders {
         let names = fold(machines.iter().map(String::as_str));
         let request = node::control::Request::BootOnce { image: image.clone(), machines };
@@ -74,7 +74,7 @@ pub(super) fn run(args: &Args) -> anyhow::Result<()> {
 fn commit(pending: &Pending<'_>, outcome: Outcome) -> anyhow::Result<RevokedKey> {
     let Outcome::RevokedKey(revoked) = outcome else { bail!("the plan revokes no key") };
     if let Err(error) = pending.commit() {
-        // A thief may have named settings that do not exist. They fail after the revocation is in force.
+        // A thief may have signed settings that do not exist. That error comes when the revocation is already in force.
         if !pending.session.open()?.heads.is_revoked(revoked.key.key) {
             return Err(error);
         }

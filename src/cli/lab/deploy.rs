@@ -197,7 +197,7 @@ pub(super) fn serve(args: &ServeArgs) -> anyhow::Result<()> {
     daemon.start_site()?;
     daemon.power_on_all()?;
     daemon.check_hosts()?;
-    // Publish the name only once the lab accepts requests.
+    // Clients take the socket's name as the sign that the lab is ready, so bind under another name first.
     let new = args.work.join("new.sock");
     let listener = UnixListener::bind(&new)?;
     std::fs::rename(new, args.work.join(SOCKET))?;
@@ -305,7 +305,7 @@ fn end_when_stopped(lab: Client, is_stopped: Arc<AtomicBool>) {
         let stopped = runtime().and_then(|runtime| runtime.block_on(until_stopped(std::future::pending())));
         if stopped.is_ok() {
             is_stopped.store(true, Ordering::Relaxed);
-            // The reader of the messages may be gone.
+            // Standard error may be closed.
             let _ = writeln!(std::io::stderr(), "Stopped: shutting down the lab …");
             let _ = destroy(&lab);
             std::process::exit(STOPPED);

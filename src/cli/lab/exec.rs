@@ -1,4 +1,6 @@
 //! `bootfabric lab exec`: runs a command on one node, or on all that match a pattern.
+//!
+//! In a lab, a *node* is a machine or a *host*: a network namespace that runs this computer's programs.
 
 use std::fs::File;
 use std::io::{BufRead, BufReader, Seek, Write};
@@ -18,12 +20,12 @@ const LONGEST: Duration = Duration::from_secs(600);
 /// Most nodes that run a command at the same time. Each takes some open files.
 const AT_ONCE: usize = 128;
 
-/// A command, with the time for which it is repeated until it succeeds.
+/// A command to run. With `within`, it is retried for that long until it succeeds.
 struct Job<'a> {
     lab: &'a Client,
     command: &'a [String],
     within: Option<Duration>,
-    /// Whether it runs outside of the lab, with only the environment of its host.
+    /// `--online`: the command runs in this computer's network, with only the environment variables of the lab's host.
     is_online: bool,
 }
 
@@ -38,7 +40,7 @@ pub(super) fn run(
     let job = Job { lab, command, within, is_online };
     if !pattern.contains('*') {
         let node = lab.node(pattern)?;
-        // Only the first attempt has the terminal.
+        // The first attempt writes to the terminal. Retries are captured, and only the last one is printed.
         let mut output = None;
         let done = job.repeat(&node, &mut output);
         if let Some(output) = output {
@@ -49,7 +51,7 @@ pub(super) fn run(
     let mut nodes: Vec<NodeStatus> = lab.ask(&Request::Inspect)?;
     nodes.retain(|node| node.kind != "switch" && matches(pattern, &node.name));
     ensure!(!nodes.is_empty(), "the lab has no host or machine `{pattern}`");
-    // Hosts share this computer's files, and a command for "all machines" must not reach those.
+    // Hosts share this computer's files, so a command for "all machines" must not run on them.
     if nodes.iter().any(|node| node.kind == "machine") {
         nodes.retain(|node| node.kind == "machine");
     }
@@ -61,7 +63,8 @@ pub(super) fn run(
 }
 
 impl Job<'_> {
-    /// Runs it on all `nodes` at once, and prints their output in order, each line after the name of its node.
+    /// Runs the command on all `nodes` at once, and returns the highest exit status.
+    /// Prints their output in order, each line after the name of its node.
     fn run_on_all(&self, nodes: &[NodeStatus]) -> i32 {
         let run_on = |node: &NodeStatus| {
             let mut output = CapturedOutput::new().ok();
@@ -87,7 +90,7 @@ impl Job<'_> {
         })
     }
 
-    /// Runs it on `node`, once or until it succeeds. The first attempt writes to `output`, and each later one replaces that.
+    /// Runs the command on `node`, once or until it succeeds. The first attempt writes to `output`, and each retry replaces it.
     fn repeat(&self, node: &NodeStatus, output: &mut Option<CapturedOutput>) -> anyhow::Result<i32> {
         let began = Instant::now();
         loop {
@@ -135,7 +138,7 @@ impl Job<'_> {
         longest: Option<Duration>,
         output: Option<&CapturedOutput>,
     ) -> anyhow::Result<i32> {
-        // Each power cycle gives it another namespace.
+        // Look the host up for each attempt: a power cycle gives it another namespace.
         let node = self.lab.node(name)?;
         let program = if longest.is_some() { "timeout" } else { "env" };
         let mut words = self.lab.enter(&node, program)?;

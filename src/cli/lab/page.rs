@@ -1,4 +1,6 @@
-//! `bootfabric lab page`: a browser cannot reach the lab's network, so the page comes from its hosts' control sockets.
+//! `bootfabric lab page`: serves the status page of a lab's fabric on the loopback interface.
+//!
+//! A browser cannot reach the lab's network, so the data comes from the control sockets of the lab's hosts.
 
 use std::path::PathBuf;
 use std::process::{Command, Stdio};
@@ -29,7 +31,7 @@ pub(super) fn run(lab: &Client, args: &Args) -> anyhow::Result<()> {
         "the page comes from a host with `node = true`, and none is running: see `bootfabric lab inspect`"
     );
     let has_desktop = ["DISPLAY", "WAYLAND_DISPLAY"].iter().any(|name| std::env::var_os(name).is_some());
-    // Other users can read the arguments of a browser, but not this file.
+    // The URL is secret. Other users can read a browser's arguments, so pass it in a private file that redirects.
     let link = tempfile::Builder::new().suffix(".html").tempfile_in(&lab.directory)?;
     serve(states, args.port, |url| {
         let open = || {

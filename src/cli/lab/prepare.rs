@@ -42,18 +42,19 @@ pub(super) fn fabric(topology: &Topology, folder: &Path, home: &Path) -> anyhow:
         }
         clear_cache(home)?;
     } else {
-        // All programs of this lab are the user's own.
+        // No host runs a node that the lab starts, so the lab needs no fabric.
         return Ok(());
     }
     configure(topology, home)?;
     if topology.left_out.is_empty() {
         return Ok(());
     }
-    // Otherwise `status` and rollouts would miss them.
+    // Mark the machines that a twin leaves out as off. Otherwise `status` and rollouts would count them as missing.
     operate(home, &["mark", "off", &names::fold(topology.left_out.iter().map(String::as_str))], &[])
 }
 
 /// Builds the minimal image under each name and version that the configuration has.
+/// That image has only BusyBox, with stand-ins for kernel and loaders, so only light machines can boot it.
 fn build_minimal(topology: &Topology, home: &Path) -> anyhow::Result<()> {
     let parts = tempfile::tempdir()?;
     minimal_image::write(parts.path())?;
@@ -68,7 +69,7 @@ fn build_minimal(topology: &Topology, home: &Path) -> anyhow::Result<()> {
         build
             .args(["image", "build", minimal_image::SOURCE, "--name", name, "--version", version, "--fabric"])
             .arg(home);
-        // Its warnings about the stand-ins mean nothing here.
+        // Hide the build's warnings about the stand-ins.
         run_quietly(build.args(minimal_image::OPTIONS.split_whitespace()).current_dir(parts.path()))?;
         if image == name && built.len() > 1 {
             operate(home, &["image", "release", &format!("{name}@{version}")], &[])?;
@@ -100,7 +101,7 @@ pub(super) fn configure(topology: &Topology, home: &Path) -> anyhow::Result<()> 
     let settings = Fabric::of(own.store()?, own.trust_root()?)?.settings()?;
     let text = tempfile::tempdir()?;
     folder::write(text.path(), &topology.configuration_for(&settings)?)?;
-    // The lab's network ends at this computer, and a twin must take all that its fabric has accepted.
+    // Allow private keys: the lab's network ends at this computer, and a twin must accept all that the real fabric has accepted.
     operate(home, &["config", "set", "--yes", "--allow-private-keys", &text.path().to_string_lossy()], &[])
 }
 

@@ -1,4 +1,6 @@
-//! `bootfabric lab site`: checks that the lab's site has seen no wrong offer and no lost lease.
+//! `bootfabric lab site`: checks that the lab's site has seen no wrong DHCP offer and no lost lease.
+//!
+//! The *site* simulates an existing network, with its own DHCP server, router and computers.
 
 use std::time::Duration;
 
@@ -40,7 +42,7 @@ pub(super) fn run(lab: &Client, args: &Args) -> anyhow::Result<()> {
     Ok(())
 }
 
-/// Returns the report once it has a fault, or each running machine has run for `lease_times`.
+/// Polls the report until it has a fault, or each running machine has run for `lease_times` leases.
 pub(super) fn wait(lease_times: f64, ask: impl Fn() -> anyhow::Result<Report>) -> anyhow::Result<Report> {
     loop {
         let report = ask()?;

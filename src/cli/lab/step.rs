@@ -260,7 +260,7 @@ impl Step {
                 return Some(format!("`{name}`: this needs a single name"));
             }
             let is_right = |kind: &String| kinds.contains(&kind.as_str());
-            // `*` leaves switches out where they make no sense.
+            // A wildcard may match switches too. The step skips them, provided that something of the right kind matches.
             let leaves_switches = meant.iter().any(|(_, kind)| is_right(kind));
             let fits = |kind: &String| is_right(kind) || leaves_switches && kind.starts_with("switch");
             let (other, kind) = meant.into_iter().find(|(_, kind)| !fits(kind))?;
@@ -273,8 +273,10 @@ impl Step {
 /// Kinds of object that a name may refer to.
 type Kinds = &'static [&'static str];
 const SWITCH: Kinds = &["switch", TOP];
+/// The targets of `fault heal`.
 const HEALED: Kinds = &["switch", TOP, "host"];
 const NODES: Kinds = &["host", "machine"];
+/// Everything that has a link to a switch. `TOP`, a switch without an uplink, has none.
 const CABLES: Kinds = &["switch", "host", "machine"];
 const ANY: Kinds = &["switch", TOP, "host", "machine"];
 
@@ -316,6 +318,7 @@ pub(super) fn without_usage(error: &clap::Error) -> String {
     reason.collect::<Vec<_>>().join(" ").trim_start_matches("error: ").to_owned()
 }
 
+/// Returns the steps of a script, and its errors as `LINE: message`.
 fn parse_script(text: &str, known: Option<&BTreeMap<String, String>>) -> (Vec<ScriptStep>, Vec<String>) {
     let mut steps = Vec::new();
     let mut mistakes = Vec::new();

@@ -1,7 +1,7 @@
 //! `bootfabric lab try`: tests that an image boots before real machines use it.
 //!
 //! The image is built, or copied from a fabric, with the rights of the user. Then this command starts itself in a sandbox,
-//! with `--inside`, and boots the machines there.
+//! with `--inside`, and boots the machines there. `--site` adds a *site*: a simulated existing network with its own DHCP server.
 
 use std::ffi::OsString;
 use std::fs::File;
@@ -57,7 +57,7 @@ const LEAST_MIB: u64 = 1024;
 const SYSTEM_MIB: u64 = 384;
 /// The copies of a foreign image that a machine may hold: that of iPXE, that of the kernel, and two for unpacking it.
 const FOREIGN_COPIES: u64 = 4;
-/// How long machines run in a site, in leases. That outlasts a lease which a node confirms only at its start.
+/// How long machines run with `--site`, in lease times. Above 1, to catch a node that confirms its lease only at its start.
 const LEASE_TIMES: f64 = 1.25;
 
 /// The option of `image build` that adds a shim.
@@ -154,6 +154,7 @@ pub(super) fn run(args: &Args) -> anyhow::Result<()> {
     if let Some(work) = &args.inside {
         return rehearse(args, work);
     }
+    // Fail early if a report cannot be written.
     for path in [&args.junit, &args.report].into_iter().flatten() {
         let file = File::options().create(true).append(true).open(path);
         file.with_context(|| format!("cannot write {}", path.display()))?;
@@ -167,7 +168,7 @@ pub(super) fn run(args: &Args) -> anyhow::Result<()> {
     std::process::exit(status)
 }
 
-/// Writes the reports of a trial that failed before it had a verdict.
+/// Writes the JUnit and HTML reports of a test that failed before it had a verdict.
 fn report_error(args: &Args, why: &str) -> anyhow::Result<()> {
     let failure = Failure { phase: "preparation".into(), why: why.into(), ..Failure::default() };
     let attempts = [Attempt {
@@ -414,7 +415,8 @@ fn rehearse(args: &Args, work: &Path) -> anyhow::Result<()> {
     let topology = Topology::of_fabric(&work.join(TOPOLOGY), home)?;
     let program = std::env::current_exe()?;
     let daemon = Arc::new(Daemon::new(topology, &program, home, args.keep.as_deref())?);
-    // Members admit machines by themselves, which is part of the trial. They admit no unknown one beside secrets.
+    // Normally members admit the machines, which is part of the test. The lab must do it in a private fabric, and if the
+    // configuration has secrets: members then admit no unknown machine.
     if private
         || fabric.configuration(&fabric.settings()?).is_ok_and(|configuration| configuration.has_secrets())
     {

@@ -35,7 +35,7 @@ pub(super) fn checked(file: &Path) -> anyhow::Result<Topology> {
     let topology = read(file)?;
     prepare::check_sources(&topology, file.parent().unwrap_or(Path::new("")))?;
     check_options(&topology)?;
-    // Otherwise all programs of this lab are the user's own.
+    // Any other lab has no fabric, and so no configuration to check.
     if topology.fabric.is_some() || topology.host.values().any(|host| host.node) {
         check_configuration(&topology)?;
     }
@@ -47,7 +47,7 @@ pub(super) fn checked(file: &Path) -> anyhow::Result<Topology> {
     Ok(topology)
 }
 
-/// Opens the fabric that a topology names, or makes one like its new fabric in `scratch`.
+/// Opens the fabric that a topology names. If it names none, creates one in `scratch`, as `lab deploy` would.
 ///
 /// The inner error says that the fabric cannot be read.
 fn fabric_of(topology: &Topology, scratch: &TempDir) -> anyhow::Result<anyhow::Result<Fabric>> {

@@ -1,4 +1,4 @@
-//! What `member` and `status` show about the keys of machines.
+//! Fetches, saves and shows the *identity* of machines: their own, unproven report of where their key comes from.
 //!
 //! Nodes forget a machine three days after it went offline, and all of them after a power cut. So `member admit` also
 //! saves each machine's reported identity in the fabric's directory. That file only serves to explain a new key.

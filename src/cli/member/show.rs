@@ -22,9 +22,9 @@ struct Applicant<'a> {
     identity: Option<&'a Identity>,
     /// The machine that it claims to be, if that is or was a member.
     known_as: Option<&'a str>,
-    /// Why it waits, if more is known than that it is new.
+    /// Why the machine waits; `None` if no reason is known except that it is new.
     why: Option<String>,
-    /// The command that admits it in the place of that machine.
+    /// The command that admits the machine in place of `known_as`.
     command: Option<String>,
 }
 
@@ -68,6 +68,7 @@ fn applicant<'a>(
     });
     let has_own_key =
         identity.is_some_and(|identity| !matches!(identity.source, KeySource::Memory | KeySource::List));
+    // A key from `admit = "listed"` needs no operator. If its machine waits anyway, that key has been withdrawn.
     let is_withdrawn = identity.is_some_and(|identity| identity.source == KeySource::List);
     let revoked = members.revoked.get(&machine.node);
     let why = match known {

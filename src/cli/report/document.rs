@@ -66,7 +66,7 @@ impl Document {
         &self.missing
     }
 
-    /// Returns the whole text, which is safe to print. It still has its secrets.
+    /// Returns the whole text, which is safe for a terminal. The caller must still remove the secrets.
     pub(super) fn text(&self, title: &str) -> String {
         let mut parts = vec![format!(
             "{title}\nWhat may be a secret is replaced by {REMOVED}, and ids are shortened.\n\

@@ -25,7 +25,7 @@ use crate::cli::target::TargetArgs;
 
 /// The name of the computer that writes the report.
 const THIS_COMPUTER: &str = "this computer";
-/// The end of the log of the node's service.
+/// The arguments with which `journalctl` prints the end of the node's log.
 const JOURNAL: [&str; 6] = ["--unit", "bootfabric", "--boot", "--lines", "300", "--no-pager"];
 
 /// Adds all that the nodes know about a machine.
@@ -104,7 +104,7 @@ fn hardware(target: &TargetArgs, mac: Mac) -> anyhow::Result<Hardware> {
     hardware.context(problem)
 }
 
-/// Adds the configuration's part of a machine's kernel line. `image show` has that of the image.
+/// Adds the configuration's part of a machine's kernel command line. `image show` prints the image's part.
 fn add_kernel_args(document: &mut Document, target: &TargetArgs, name: &str) {
     let configuration = target.open().and_then(|fabric| fabric.configuration(&fabric.settings()?));
     if let Some(configuration) = document.take("the configuration", configuration) {
@@ -132,7 +132,7 @@ fn add_diagnostics(document: &mut Document, name: &str, diagnostics: &Diagnostic
         ("log of the first stage's agent", agent_log),
         ("last events of its node", events),
     ] {
-        // A machine that writes a report is also "this computer".
+        // Skip duplicates: "this computer" may be a machine whose logs are in the report already.
         if name != THIS_COMPUTER || !document.has(text) {
             document.add(&format!("{name}: {title}"), text);
         }

@@ -9,7 +9,7 @@ use crate::cli::target::TargetArgs;
 use operator::secrecy::opened;
 
 /// Returns a redactor that knows the kernel arguments and the secret files, as far as they can be read.
-/// It has room for a limited number, so those of the machine `subject` come first.
+/// The redactor holds a limited number of secrets, so the arguments of the machine `subject` come before other machines'.
 pub(super) fn redactor(target: &TargetArgs, subject: Option<&str>) -> Redactor {
     let mut redactor = Redactor::default();
     let Ok(fabric) = target.open() else { return redactor };

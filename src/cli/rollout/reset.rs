@@ -1,4 +1,4 @@
-//! `rollout status --follow --reset-hung`: resets each machine that hangs, once.
+//! `rollout status --follow --reset-hung`: power-cycles each machine that hangs through its BMC, once in a rollout.
 
 use std::collections::HashMap;
 use std::time::{Duration, Instant};
@@ -30,7 +30,7 @@ fn is_own(machine: &RolloutMachine) -> bool {
 /// The resets of one command.
 pub(super) struct Resets<'a> {
     args: &'a GroupArgs,
-    /// The machines that were found hung, by rollout and MAC address, each with the time of its reset.
+    /// The machines that were found hung, by rollout id and MAC address, with the time of the reset; `None` if it failed.
     handled: HashMap<(u32, String), Option<Instant>>,
 }
 
@@ -60,7 +60,7 @@ impl<'a> Resets<'a> {
     }
 
     /// Resets the first machine that hangs, and returns whether the command must keep following.
-    /// It resets only one, because the states of the others are out of date afterwards.
+    /// Resets only one machine, because the states of the other machines are out of date afterwards.
     pub(super) fn reset_next(&mut self, rollouts: &[RolloutStatus]) -> bool {
         let key = |status: &RolloutStatus, machine: &RolloutMachine| (status.rollout.id, machine.mac.clone());
         let mut all =
@@ -79,6 +79,7 @@ impl<'a> Resets<'a> {
             self.handled.insert(key(status, machine), result.ok().map(|()| Instant::now()));
             return true;
         }
+        // Keep following while a machine that was reset may still be in its firmware.
         rollouts.iter().any(|status| {
             let reset_at = |machine| self.handled.get(&key(status, machine)).copied().flatten();
             let on_trial = status.machines.iter().filter(|machine| is_on_trial(machine));

@@ -28,7 +28,8 @@ pub(in crate::cli) struct Outlook {
 }
 
 impl Outlook {
-    /// Asks the machines of `rollout`, which have these `names`, unless they keep their jobs anyway.
+    /// Asks the machines of `rollout` whether they are busy. `names` are their names, in the same order.
+    /// Skips the `undisturbed` machines, which keep their jobs anyway.
     pub(in crate::cli) fn ask(
         session: &Session,
         rollout: &Rollout,

@@ -16,7 +16,7 @@ use crate::cli::session::{Pending, Session};
 pub(in crate::cli) fn present_start(pending: &Pending<'_>, started: &Started) -> anyhow::Result<()> {
     let session = pending.session;
     let Started { group, rollout, machines, rules, left_out, is_dry_run, is_followed, allowed } = started;
-    // The comparison may run an image's `rpm`, and an approver runs nothing of a proposer's.
+    // Skip the comparison for a proposal: it may run an image's `rpm`, and the approver must not run a proposer's code.
     let differences = match session.author.proposer() {
         Some(_) => BTreeMap::new(),
         None => differences(pending.fabric(), rollout),

@@ -27,7 +27,7 @@ pub(crate) fn complete(
     Ok(known)
 }
 
-/// Finishes a `rollout` that is done. The command has said already how many machines it reaches.
+/// Signs the end of a `rollout` that is done. Warns if that change reaches no machine, but prints no count.
 pub(crate) fn finish(session: &Session, rollout: &Rollout, allowed: &[Harm]) -> anyhow::Result<()> {
     session.sign_quietly(Request::Complete { id: rollout.id, allowed: allowed.to_vec() })?;
     session.warn_of_reach();
@@ -48,7 +48,7 @@ pub(crate) fn until_done(session: &Session, rollout: &Rollout) -> anyhow::Result
         let verdict = verdict(&known, watch);
         let mut text = text::rollout::status(std::slice::from_ref(&known));
         if verdict == RolloutVerdict::Done {
-            // The rest is advice on what this command does next.
+            // Keep only the first line. The other lines advise a step that this command takes by itself.
             text = format!("{}\n", text.lines().next().unwrap_or_default());
         }
         if (!watch.is_cut_off() || verdict == RolloutVerdict::Done)
@@ -73,7 +73,8 @@ pub(crate) fn until_done(session: &Session, rollout: &Rollout) -> anyhow::Result
     )?
 }
 
-/// Judges a rollout for a command that follows it. An outage of its own node gets as much time as that of a machine.
+/// Returns the verdict on a rollout for a command that follows it.
+/// While an outage of this computer's node is shorter than the rollout's timeout, `NeedsAttention` counts as `Running`.
 pub(super) fn verdict(known: &RolloutStatus, watch: &Watch) -> RolloutVerdict {
     let timeout = Duration::from_secs(known.rollout.patience.into());
     match known.verdict() {

@@ -111,7 +111,7 @@ impl Session {
         self.delivery.replace(Some(delivery));
     }
 
-    /// Notes the `reach` that this machine's node reported for a change, and finds out why if it is none.
+    /// Records the `reach` that this machine's node reported for a change. If no peer has confirmed it, finds out why.
     pub(in crate::cli) fn note_reach(&self, fabric: &Fabric, reach: Reach) {
         self.set_delivery(match reach.confirmed {
             1.. => Delivery { reach, obstacle: None, knows_machines: true },

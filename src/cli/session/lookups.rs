@@ -70,7 +70,7 @@ impl Lookups for LocalLookups<'_> {
     }
 
     fn serves_file(&self, file: &str) -> bool {
-        // A node that does not answer may have any file.
+        // If the node does not answer, assume that it serves the file.
         self.session.target.node.ask(&Request::ServesFile { file: file.to_owned() }, None).unwrap_or(true)
     }
 

@@ -108,6 +108,7 @@ impl Session {
         })
     }
 
+    /// Asks the node for its status, and parses the one answer as both types. Returns `None` without a node of `fabric`.
     fn status(&self, fabric: &Fabric) -> anyhow::Result<Option<(Status, Nodes)>> {
         if self.target.node_store(&fabric.trust_root)?.is_none() {
             return Ok(None);

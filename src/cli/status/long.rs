@@ -13,7 +13,7 @@ use node::control::status::families::MainAddresses;
 use node::control::status::versions::{NodeVersion, Versions};
 use node::control::status::{DhcpStatus, ImageStatus, ShareStatus, Status};
 
-/// Most nodes of another version that are named.
+/// Most nodes with another version of bootfabric that are listed by name.
 const MAX_NAMED: usize = 16;
 const NO_RELEASE: &str = "no release yet: `bootfabric image build` makes one";
 const NOT_STARTED: &str = "this node has not started with an image yet: its log says what it waits for";
@@ -187,7 +187,7 @@ pub(super) fn lines(
     lines
 }
 
-/// Describes a machine: what it runs, its state, its own words, and its mark.
+/// Adds the row of a machine: its address, its image, its state with any detail, and its mark.
 fn add_machine(table: &mut Table, machine: &Machine, now: Time) {
     let address = machine.main_address().map_or_default(|address| address.to_string());
     let mut parts = vec![situation(machine, now)];

@@ -53,7 +53,7 @@ fn is_named(names: &BTreeSet<String>, machine: &Machine) -> bool {
     names.contains(&machine.name) || names.contains(&machine.id)
 }
 
-/// An operator's computer that needs a person counts as misconfigured too.
+/// Whether the machine is in one of the `states`. An operator's computer that needs a person counts as misconfigured too.
 fn is_in_state(states: &BTreeSet<State>, machine: &Machine) -> bool {
     let is_sick_operator = machine.state == State::Operator && machine.needs_person();
     states.contains(&machine.state) || is_sick_operator && states.contains(&State::Misconfigured)
@@ -70,7 +70,7 @@ impl Selection {
         self.names.is_empty() && self.group.is_empty() && self.rack.is_empty() && self.only.is_empty()
     }
 
-    /// Returns the selected machines of a full answer.
+    /// Returns the selected machines. `fleet` must list all machines, not only the changed ones.
     pub(super) fn of<'a>(&self, fleet: &'a Changes) -> Vec<&'a Machine> {
         fn any<T>(wanted: &[T], is: impl Fn(&T) -> bool) -> bool {
             wanted.is_empty() || wanted.iter().any(is)
@@ -84,7 +84,7 @@ impl Selection {
         fleet.machines.iter().filter(is_selected).collect()
     }
 
-    /// Returns the selection with the names that the `fleet` has for the machines.
+    /// Returns the selection with typed words, such as addresses, replaced by the names in `fleet`.
     ///
     /// Fails for a group or a rack without machines, and if no name is known. Warns if only some are.
     pub(super) fn resolve(&self, node: &NodeArgs, fleet: &Changes) -> anyhow::Result<Self> {

@@ -53,7 +53,7 @@ pub(super) fn run(node: &NodeArgs, selection: &Selection, json: bool) -> anyhow:
     }
 }
 
-/// Returns the next answer, however long the node is away.
+/// Returns the next changes. Retries for as long as the node is unreachable.
 fn next(node: &NodeArgs, fleet: &Changes) -> Changes {
     let mut has_failed = false;
     loop {

@@ -1,4 +1,5 @@
-//! `bootfabric store verify`.
+//! `bootfabric store verify`: checks the hashes of a store's content, and looks for *gaps*: items that a head names and
+//! the store lacks. A gap is either *lost*, or only *absent*, because no node needs to fetch every image.
 
 use std::io;
 

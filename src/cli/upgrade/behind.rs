@@ -16,9 +16,9 @@ use crate::cli::target::open_node;
 pub(in crate::cli) struct Behind {
     /// Whether this computer's node has an earlier program.
     own_node: bool,
-    /// The names of other nodes.
+    /// The names of the other nodes with an earlier program.
     nodes: Vec<String>,
-    /// The versions in use, as `NAME@VERSION`. A user who cannot read the node's store gets none.
+    /// The versions in use that contain an earlier program, as `NAME@VERSION`. Empty if the user cannot read the node's store.
     versions: BTreeSet<String>,
 }
 
@@ -31,7 +31,7 @@ impl Behind {
         if let Some(fabric) = open_node(node) {
             for image in images {
                 let Ok(Some(release)) = fabric.release(image.release) else { continue };
-                // Only 0.6.0 and earlier releases wrote no stamp.
+                // The stamp says which program an image contains. Only 0.6.0 and earlier releases wrote none.
                 if !model::foreign::is_release(&release)
                     && let Ok(stamp) = image::stamp(&fabric.store, &release)
                     && stamp.is_none_or(|stamp| stamp.version.as_ref().is_some_and(is_earlier))

@@ -1,4 +1,7 @@
-//! Makes the builds of an upgrade: each version again, with another program.
+//! Rebuilds each image version with the new bootfabric program, for `bootfabric upgrade`.
+//!
+//! A *stamp* says which program a build contains.
+//! Here a *twin* is not a lab, but a second build of a version, with another program.
 
 use std::collections::BTreeMap;
 use std::path::PathBuf;
@@ -28,7 +31,7 @@ pub(super) struct Builds {
 }
 
 impl Builds {
-    /// Builds them in `store`, with the `named` programs, or else with this one.
+    /// Rebuilds the versions in `store`, with the programs `named` by `--program`, or else with this one.
     pub(super) fn make(
         session: &Session,
         fabric: &Fabric,
@@ -58,7 +61,8 @@ impl Builds {
     }
 }
 
-/// Reads the program for `arch`. A file that the operator has named must be usable; the installed one may be missing.
+/// Reads the program for `arch`. An unusable file from `--program` is the outer error, which ends the command.
+/// A missing installed program is the inner error, which only leaves out that architecture.
 fn read_program(arch: Arch, named: &[PathBuf]) -> anyhow::Result<Result<Program, String>> {
     match named.iter().filter(|path| cross::of_program(path) == arch).collect::<Vec<_>>().as_slice() {
         [] => Ok(Program::choose(arch, None).map_err(|error| format!("{error:#}"))),
@@ -75,7 +79,8 @@ struct Rebuilder<'a> {
 }
 
 impl Rebuilder<'_> {
-    /// Returns the build of `version` with `program`, or why there can be none; `None` if the version has that program.
+    /// Rebuilds `version` with `program`. Returns `Ok(Ok(None))` if the version has that program already.
+    /// The inner error says why this version is left out. The outer error ends the command.
     fn build(
         &self,
         version: &Version,
@@ -138,7 +143,7 @@ impl Rebuilder<'_> {
         Ok(Ok(Some(build)))
     }
 
-    /// Returns the build with `program` that an earlier command has made. Machines may have proven it.
+    /// Finds a build with `program` from an earlier `upgrade`. Machines may have tested that build already, so it is reused.
     fn twin(&self, version: &Version, old: &Release, program: &Program) -> Option<Release> {
         let Fabric { store, heads, .. } = self.fabric;
         let twins = builds::twins(heads).filter(|twin| twin.version_head() == version.head());

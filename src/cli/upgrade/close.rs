@@ -1,4 +1,6 @@
 //! The last step of `upgrade`: it closes an open fabric, and lists the secrets that were public.
+//!
+//! An *open* fabric, which only earlier releases made, lets everybody join. A closed one admits only members.
 
 use std::collections::BTreeSet;
 use std::time::Duration;

@@ -1,4 +1,6 @@
-//! The directory with the changes of a shell. It stays in the store until they are a version, or are discarded.
+//! Manages the directories that hold the changes made in `image shell`.
+//!
+//! Such a directory stays in the store until its changes are saved as a version, or are discarded.
 
 use std::fs;
 use std::io::ErrorKind;
@@ -24,7 +26,7 @@ fn parent(fabric: &Fabric) -> PathBuf {
 }
 
 impl Unsaved {
-    /// Creates an empty one for changes of `base`, which may be meant for an `other` image.
+    /// Creates an empty directory for changes of `base`. `other` is the `--name` of the result, if that is another image.
     pub(super) fn create(fabric: &Fabric, base: &Version, other: Option<&String>) -> anyhow::Result<Self> {
         let parent = parent(fabric);
         let create = || {
@@ -39,12 +41,12 @@ impl Unsaved {
         create().with_context(|| format!("cannot write to {}", parent.display()))
     }
 
-    /// Returns those that no shell uses.
+    /// Returns the unsaved changes that no running shell uses.
     pub(super) fn all(fabric: &Fabric) -> Vec<Self> {
         WorkDir::kept(&parent(fabric), "").into_iter().map(|directory| Self { directory }).collect()
     }
 
-    /// Opens that with this `name`, which must belong to `base`.
+    /// Opens the unsaved changes called `name`. Fails unless they were made in `base`.
     pub(super) fn open(
         fabric: &Fabric,
         name: &str,
@@ -81,7 +83,7 @@ impl Unsaved {
         fs::read_to_string(self.directory.path().join(BASE)).unwrap_or_default()
     }
 
-    /// Returns the command that continues with them.
+    /// Returns the command line that resumes these changes.
     pub(super) fn command(&self) -> String {
         let name = self.directory.path().file_name().unwrap_or_default().display();
         let base = self.base();
