@@ -1,6 +1,7 @@
 //! Finds a distribution's signed shim and GRUB, and checks that the shim accepts GRUB and the kernel.
 //!
-//! Firmware with the factory's keys starts a shim, because Microsoft has signed it.
+//! A shim is a small UEFI loader that Microsoft has signed, so firmware starts it with the Secure Boot keys from the factory.
+//! The shim then starts the programs that its distribution has signed.
 
 mod chain;
 pub(crate) mod trust;
@@ -77,7 +78,9 @@ pub fn check(source: &ShimSource, named: &[LoaderFile], arch: Arch) -> anyhow::R
     Ok(SBVERIFY.check()?)
 }
 
-/// Adds those of shim and GRUB that `loaders` lack from `places`, if there are any, and checks them with the `kernel`.
+/// Adds a missing shim or GRUB to `loaders`, and checks that the shim accepts GRUB and the `kernel`.
+///
+/// `places` are the directories to search. If it is empty, nothing is added.
 /// Returns a note for the operator; `None` if the image has no shim.
 pub(crate) fn complete(
     loaders: &mut Vec<(String, Vec<u8>)>,

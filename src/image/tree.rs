@@ -93,7 +93,7 @@ impl Tree {
         self.writable().join("upper")
     }
 
-    /// Checks that the disk has taken all changes. A sparse file accepts writes for which its disk has no room.
+    /// Writes all changes to the disk. The sparse ext4 file accepts writes for which its disk has no room, so this can fail.
     ///
     /// # Errors
     /// If some changes are lost.
@@ -104,7 +104,8 @@ impl Tree {
         })
     }
 
-    /// Makes a change of a file reach all its names. An overlay by itself copies only the name that is written to.
+    /// Recreates the image's hard links in the writable layer, so that a write reaches all names of a file.
+    /// An overlay by itself copies up only the name that is written to.
     ///
     /// # Errors
     /// If the squashfs `blob`, which it has mounted, cannot be read, or the copies cannot be written.
@@ -129,6 +130,7 @@ impl Tree {
         if self.volume.is_some() { self.directory.join(VOLUME) } else { self.directory.clone() }
     }
 
+    /// Mounts `blob` and the overlay. Puts the writable layer into an ext4 file if Linux refuses the directory.
     fn fill(mut self, blob: &Path) -> anyhow::Result<Self> {
         mount_file(blob, &self.lower(), "squashfs", "loop,ro").context("cannot mount the image")?;
         let file = self.directory.join(VOLUME_FILE);

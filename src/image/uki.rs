@@ -62,8 +62,8 @@ pub(crate) fn join(stub: &[u8], kernel: &[u8], initrd: &[u8], cmdline: &str) -> 
 
 /// Returns `kernel` without its signatures, and marked as no UEFI program.
 ///
-/// kexec accepts this copy once it is signed, because Linux does not look at the mark. Firmware does, so nobody can
-/// start it with an initramfs of their own.
+/// The mark is the cleared `subsystem` field of the PE header. Linux ignores it, so kexec accepts this copy once it is signed.
+/// Firmware refuses the copy, so nobody can boot it there with an initramfs of their own.
 pub(crate) fn only_for_kexec(kernel: &[u8]) -> anyhow::Result<Vec<u8>> {
     let (start, mut headers, _) = headers_of(kernel)
         .context("the kernel is no UEFI program: Secure Boot needs one with CONFIG_EFI_STUB")?;

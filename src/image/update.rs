@@ -33,8 +33,10 @@ pub struct Update {
     pub allows_secrets: bool,
 }
 
-/// Returns `release` with `program` and the changes of `update`, and sentences for the operator. Unless `update` names a
-/// root mode, one that cannot boot after the changes is replaced. A new first stage goes into `place`.
+/// Returns `release` with the changes of `update`, and notes for the operator.
+///
+/// `program` is the `bootfabric` binary for the first stage. A new first stage is stored in `place`.
+/// If the old root mode cannot boot after the changes, another is chosen, unless `update` names the mode.
 ///
 /// # Errors
 /// If the result is invalid or could not boot.
@@ -109,7 +111,7 @@ impl<'a> Rebuild<'a> {
         self.earlier.modules()
     }
 
-    /// Builds it with the root in the directory `path`, and with the other changes of `update`.
+    /// Builds the new version with the root in the directory `path`, and with the other changes of `update`.
     ///
     /// # Errors
     /// As [`build`](crate::build::build).
@@ -127,12 +129,12 @@ impl<'a> Rebuild<'a> {
             cmdline: checked_line(release, update)?,
             root_mode: release.root_mode,
             modules: if update.modules.is_empty() { earlier.modules() } else { &update.modules }.to_vec(),
-            // The root has those that the build has added.
+            // The root already contains the modules that the earlier build added.
             root_modules: RootModules::Leave,
             firmware: earlier.firmware(&options, &place.directory()?)?,
             disk: options.disk,
             private: base.is_private(),
-            // With another effort or another order, nodes would fetch unchanged files again.
+            // With another compression level or another order of files, nodes would fetch unchanged files again.
             effort: Effort::of_root(old_root.level().context("cannot read the image's root")?),
             kernel: None,
             tools: Vec::new(),

@@ -48,8 +48,9 @@ pub(crate) struct BootWatch {
     failing: Option<(Duration, Failure)>,
     /// Bytes of a download in progress.
     bytes: Option<u64>,
+    /// The result of the boot's own health check, or of the rollout; `None` until there is one.
     outcome: Option<Result<(), Failure>>,
-    /// The result of the latest health check after that.
+    /// The result of the latest health check after `outcome`.
     later: Option<Result<(), Failure>>,
     is_hung: bool,
     /// Why its node cannot serve.
@@ -99,7 +100,7 @@ impl BootWatch {
         self.outcome.is_some()
     }
 
-    /// Checks that it has a node which, by its own word, can serve.
+    /// Checks that the machine's node has started, and reports nothing that keeps it from serving.
     pub(crate) fn check_node(&self) -> Result<(), String> {
         match &self.obstacle {
             _ if self.address.is_empty() => Err("its node has not started".to_owned()),

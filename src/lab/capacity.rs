@@ -10,7 +10,7 @@ use crate::topology::{MachineInstance, Topology};
 
 /// The memory of a light machine beside its image, in MiB.
 const LIGHT_MIB: u64 = 30;
-/// The neighbours that a light machine has at most: its peers, and the machines that it boots.
+/// Most entries that a light machine needs in the kernel's neighbour table: its peers, and the machines that it boots.
 const NEIGHBOURS: u32 = 64;
 /// The threads of a light machine on a computer with one processor. Each further processor adds one.
 const THREADS: u64 = 12;

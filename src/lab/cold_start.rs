@@ -1,7 +1,7 @@
-//! Simulates a cold start for `bootfabric lab sim --cold-start`, beside a central server on the same link.
+//! Simulates a cold start for `bootfabric lab sim --cold-start`, and compares it with a central server of the same link rate.
 //!
 //! `firmware` simulates the time until each machine's agent starts on its root, and which nodes become peers. The
-//! exchange's core then fetches the root from those.
+//! simulation of the chunk exchange (`fabric::exchange::sim`) then downloads the root from these peers.
 
 mod firmware;
 mod members;
@@ -163,9 +163,9 @@ pub struct Figures {
     pub boot_size: u64,
     /// Bytes per second that firmware downloads at most.
     pub firmware_rate: u64,
-    /// Seconds of the firmware.
+    /// Seconds from power-on until the request for the boot script.
     pub firmware: f64,
-    /// Seconds of the kernel.
+    /// Seconds from the end of the firmware's downloads until the agent starts.
     pub kernel: f64,
     /// The seed.
     pub seed: u64,

@@ -17,6 +17,9 @@
 //! | `site` | the other computers of the site, and the watch over its leases |
 //! | `wait` | waiting for the state of a host or machine |
 //!
+//! In the daemon's modules, a node is any host or machine of the topology. A host is a network namespace that runs programs,
+//! such as `bootfabric up` if it has `node = true`. A site is a simulated existing network with its own DHCP server.
+//!
 //! The daemon is the first process of its namespaces: when it exits, the kernel kills and removes everything in them.
 
 mod addresses;
@@ -70,6 +73,7 @@ pub struct Daemon {
     /// The blobs that `fault corrupt` has damaged, by host.
     damaged: Mutex<BTreeMap<String, BTreeSet<PathBuf>>>,
     history: Mutex<History>,
+    /// The id of the next shell command that is sent to a machine.
     commands: AtomicU64,
     /// Held while the power or the cables of nodes change.
     powering: ReentrantMutex<()>,
@@ -180,7 +184,7 @@ impl Daemon {
     /// # Errors
     /// If one of them cannot be started.
     pub fn power_on_all(&self) -> anyhow::Result<()> {
-        // Before the first node changes the directory that the others copy.
+        // Copy the fabric's directory for the other hosts now, before the first `bootfabric up` changes it.
         for (name, _) in self.topology.host.iter().filter(|(_, host)| host.node) {
             self.home_of(name.get_ref())?;
         }
@@ -350,7 +354,7 @@ impl Daemon {
             loop {
                 let event = events.next_within(Duration::from_secs(3600));
                 let Some(event) = event.filter(|event| event.is("member-waiting")) else { continue };
-                // `--waiting` skips unknown machines. The lab names each only once, so that a revoked one stays out.
+                // `--waiting` skips unknown machines, so admit those by id. Do that only once, so that a revoked one stays out.
                 let unlisted = event.text("name").filter(|name| name.starts_with("node-"));
                 let is_new = unlisted.is_some_and(|name| seen.insert(name.to_owned()));
                 let which = event.text("node").filter(|_| is_new).unwrap_or("--waiting");

@@ -1,4 +1,4 @@
-//! The whole system in a lab on one machine, for `bootfabric lab` and the end-to-end tests.
+//! Runs a whole virtual cluster on one computer, for `bootfabric lab` and the end-to-end tests.
 //!
 //! | module | owns |
 //! |---|---|

@@ -7,7 +7,8 @@
 //! | `system` | the namespaces that take the place of a kernel, seen from outside |
 //! | [`init`] | process 1 in them |
 //!
-//! A machine lasts from one power-on until its power is cut. Each boot gets a new host, so nothing of the last one remains.
+//! A `Machine` lasts from one power-on until its power is cut. Each boot gets a new `Host`, which is a network namespace
+//! with a cable, so nothing of the previous boot remains.
 
 mod boot;
 pub mod dhcp;
@@ -129,10 +130,10 @@ impl Machine {
         self.0.progress()
     }
 
-    /// Returns what runs in place of its kernel.
+    /// Returns the namespaces and processes that take the place of the machine's kernel.
     ///
     /// # Errors
-    /// If it has not come so far.
+    /// If the boot has not started them yet.
     pub fn system(&self) -> anyhow::Result<System> {
         self.progress().system.with_context(|| format!("{} has not started its system", self.host().name()))
     }

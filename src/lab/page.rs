@@ -6,7 +6,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::light::LIMITS;
 
-/// What a machine did.
+/// One machine's row in the report's timeline.
 #[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize)]
 pub struct Lane {
     /// The machine's name.

@@ -8,8 +8,8 @@ pub(crate) const HEALTH_LIMIT: u64 = 60;
 const MAX_COMMAND: usize = 3900;
 /// Most bytes of output that a command in a machine may have. A serial port carries about 5 kB a second.
 pub(crate) const MAX_OUTPUT: u64 = 500_000;
-/// The console and the event port of lab machines. Without `norandmaps` QEMU translates the same libraries again for every
-/// process.
+/// The kernel arguments of lab machines: the console on the first serial port, and events on the second.
+/// Without `norandmaps` QEMU translates the same libraries again for every process.
 pub(crate) const KERNEL_ARGS: &str =
     "console=ttyS0 systemd.log_target=kmsg printk.devkmsg=on norandmaps bootfabric.events=/dev/ttyS1";
 

@@ -76,7 +76,7 @@ pub fn topology(
     )
 }
 
-/// Returns the lines before [`topology`] that give it this `network`. UEFI boots over IPv6 wherever it can.
+/// Returns the lines to prepend to the text of [`topology`] for this `network`. UEFI boots over IPv6 wherever it can.
 #[must_use]
 pub fn network_lines(network: Network) -> &'static str {
     match network {
@@ -98,7 +98,7 @@ pub const WITH_SECURE_BOOT: &str = "secure-boot = true\ntpm = true\n";
 pub const WITH_FACTORY_KEYS: &str = "secure-boot = \"factory\"\n";
 /// A line after [`topology`] that gives its UEFI machine a graphics card, which EFI programs expect.
 pub const WITH_DISPLAY: &str = "display = true\n";
-/// Lines after all others that put the lab into a site.
+/// Lines after all others that put the lab into a site: an existing network with its own DHCP server.
 pub const IN_SITE: &str = "[site]\nswitch = \"switch\"\n";
 
 impl Rehearsal<'_> {
@@ -135,7 +135,7 @@ impl Rehearsal<'_> {
         Ok(attempts)
     }
 
-    /// Boots a foreign image on each firmware that can start it, until the console shows `text`.
+    /// Boots a third-party image on each firmware that can start it, until the console shows `text`.
     ///
     /// # Errors
     /// If the lab itself fails.
@@ -178,7 +178,7 @@ impl Rehearsal<'_> {
         if self.arch == Arch::X86_64 { name } else { ARM64 }.to_owned()
     }
 
-    /// Waits for `text` from a foreign image. What firmware and iPXE print before its start does not count.
+    /// Waits for `text` from a third-party image. What firmware and iPXE print before its start does not count.
     fn expect(&self, machine: &Machine, text: &str) -> Result<(), Failure> {
         let console = machine.console();
         let began = Instant::now();

@@ -21,14 +21,14 @@ use crate::topology::needs::{Feature, search_path};
 pub const PREFIX: &str = "bootfabric-lab-";
 /// File that all processes of a lab hold locked.
 const LOCK: &str = "lock";
-/// Kills the first process in the namespaces when this process exits.
+/// Arguments of `setpriv` that run `unshare`, and kill the first process in the namespaces when this process exits.
 const WITH_US: [&str; 4] = ["--pdeathsig", "KILL", "--", "unshare"];
 /// The namespaces that a lab needs.
 const NAMESPACES: [&str; 7] =
     ["--net", "--mount", "--uts", "--pid", "--fork", "--kill-child", "--mount-proc"];
 /// Maps the user to root inside the lab.
 const USER: [&str; 2] = ["--user", "--map-root-user"];
-/// The lab records the resources it creates in `/run`.
+/// The script that runs first in the namespaces. It mounts a private `/run`, where the lab records the resources it creates.
 const FIRST: &str = r#"mount -t tmpfs tmpfs /run && exec "$@""#;
 /// Exit status after a signal.
 pub const STOPPED: i32 = 130;
@@ -109,6 +109,7 @@ impl Prerequisites {
         Ok(prerequisites)
     }
 
+    /// Runs `lab check --inside` in new namespaces, and returns what it finds.
     fn ask_sandbox(accelerator: Option<&str>) -> anyhow::Result<Self> {
         let mut command = Command::new("unshare");
         inside(&mut command, ["lab", "check", "--inside"].map(Into::into))?;
@@ -233,6 +234,7 @@ impl WorkDir {
             // Another lab mistook the new directory for a stale one.
             return Self::create(parent);
         }
+        // This process waits until the lock is released, and then removes the directory.
         let mut cleaner = Command::new("flock");
         cleaner.arg(&path).args(["rm", "-rf"]).arg(directory.path()).current_dir("/");
         // A separate process group shields it from Ctrl-C.

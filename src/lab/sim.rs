@@ -30,9 +30,10 @@ pub struct Figures {
     pub racks: u32,
     /// The seed.
     pub seed: u64,
-    /// Seconds that one copy takes over the slowest link or uplink, S/B.
+    /// Seconds that one copy takes over the slowest link or uplink: size divided by bandwidth.
     pub bound: f64,
-    /// `bound` plus start-up, headers and rounds of doubling: the shortest time that any swarm can achieve, in seconds.
+    /// The shortest time that any swarm can achieve, in seconds: `bound` plus start-up, headers, and the rounds in which
+    /// the holders of a chunk double.
     pub least: f64,
     /// Nodes that finished.
     pub complete: usize,
@@ -52,7 +53,7 @@ pub struct Figures {
     pub origin_copies: f64,
     /// Seconds until the origin knew that others have every chunk.
     pub first_copy: Option<f64>,
-    /// Copies that each rack received from others.
+    /// Copies of the blob that each rack received from other racks.
     pub imports: Vec<f64>,
     /// Bytes that racks received from others.
     pub cross_rack_bytes: u64,
@@ -68,7 +69,7 @@ pub struct Figures {
     pub bans: u64,
     /// Nodes that send wrong chunks.
     pub liars: u32,
-    /// Wrong chunks that they sent.
+    /// Wrong chunks that the `liars` sent.
     pub offences: u64,
     /// Bytes of wrong chunks and cancelled answers.
     pub wasted_bytes: u64,

@@ -24,7 +24,7 @@ pub struct Report {
     pub other_leases: u64,
     /// The answers that these computers got from another server.
     pub wrong_offers: u64,
-    /// What went wrong, in order. Empty if the fabric was a good guest.
+    /// What went wrong, in order. Empty if the fabric did not disturb the site.
     pub faults: Vec<String>,
 }
 
@@ -35,7 +35,7 @@ pub struct Guest {
     pub name: String,
     /// The address with which its node first started after power-on.
     pub address: Ipv4Addr,
-    /// The time since then, in leases.
+    /// The time since that start, as a multiple of the lease duration.
     pub lease_times: f64,
     /// How often the server has extended its lease since then.
     pub renewals: u64,

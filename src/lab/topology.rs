@@ -74,7 +74,7 @@ pub struct Topology {
     pub(crate) switch: BTreeMap<Spanned<String>, SwitchSection>,
     /// The router between the switches that have a subnet.
     pub(crate) router: Option<RouterSection>,
-    /// Somebody else's network, in which the fabric is a guest.
+    /// A simulated existing network with its own DHCP server and router, which the fabric must not disturb.
     pub(crate) site: Option<SiteSection>,
     /// Hosts by name.
     pub host: BTreeMap<Spanned<String>, HostSection>,
@@ -306,7 +306,7 @@ impl Topology {
         Self::read_with(path, &default_settings)
     }
 
-    /// Like [`Topology::read`]. A twin reads its configuration with these `settings`.
+    /// Like [`Topology::read`]. `settings` supplies the fabric's settings, with which a twin parses the cluster's configuration.
     ///
     /// # Errors
     /// All mistakes with their lines.

@@ -49,7 +49,7 @@ pub struct Job {
     pub variables: Vec<(&'static str, String)>,
     /// The time after which the command is stopped.
     pub timeout: Duration,
-    /// Whether systemd puts its output into the journal. Otherwise the last line explains a failure.
+    /// Whether systemd logs the command's output in the journal. Otherwise its last line is the reason for a failure.
     pub uses_journal: bool,
 }
 
@@ -213,8 +213,10 @@ impl Drop for Group {
     }
 }
 
-/// Runs a program in a process group of its own. `limit` ends it, and returns the reason. Without `stdout`, its
-/// standard output joins its messages.
+/// Runs a program in a process group of its own.
+///
+/// If the future `limit` completes first, the group is killed, and the future's text is the reason for the failure.
+/// Without `stdout`, standard output goes into the same pipe as standard error.
 async fn run_in_group(
     words: &[impl AsRef<str>],
     variables: &[(&str, String)],
@@ -250,7 +252,7 @@ async fn run_in_group(
     Err(Failed { code: None, why })
 }
 
-/// Runs a job in a transient unit, with its files in `directory`. Returns early when `limit` does.
+/// Runs a job in a transient unit, with its files in `directory`. Fails early if the future `limit` completes.
 async fn run_in_unit(job: &Job, directory: &Path, limit: impl Future<Output = String>) -> Result<(), Failed> {
     // Processes of an earlier run may still have the old FIFOs open.
     let _ = std::fs::remove_dir_all(directory);

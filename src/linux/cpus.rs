@@ -21,8 +21,8 @@ fn unpinned() -> MutexGuard<'static, Option<CpuSet>> {
     UNPINNED.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
-/// Pins all threads of this process to those of `cpus` that it can use. Returns the others.
-/// If it can use none, it is not pinned afterwards.
+/// Pins all threads of this process to `cpus`, and returns the CPUs among them that it cannot use.
+/// If it can use none, the process is not pinned afterwards.
 ///
 /// # Errors
 /// If the kernel refuses, or `/proc` is missing.

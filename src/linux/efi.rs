@@ -41,8 +41,9 @@ pub const SECURE_BOOT: Variable = Variable { name: "SecureBoot", vendor: GLOBAL 
 /// 1 if the firmware has no platform key, and accepts one from anybody.
 pub const SETUP_MODE: Variable = Variable { name: "SetupMode", vendor: GLOBAL };
 
-/// The vendor of a shim's variables, and those that it leaves for the system. They last until the next reset.
+/// The vendor GUID of the variables of shim, the distributions' loader for Secure Boot.
 const SHIM: &str = "605dab50-e046-4300-abb6-3dd810dd8b23";
+/// The variables that a shim leaves for the operating system. They last until the next reset.
 const OF_SHIM: [Variable; 2] =
     [Variable { name: "MokListRT", vendor: SHIM }, Variable { name: "SbatLevelRT", vendor: SHIM }];
 
@@ -51,9 +52,9 @@ const OF_SHIM: [Variable; 2] =
 pub enum SecureBoot {
     /// Nothing.
     Off,
-    /// A shim, and through it the kernel. Initramfs and kernel command line may be anybody's.
+    /// A shim, and through it the kernel. Nothing has verified the initramfs or the kernel command line.
     Shim,
-    /// The one file that has kernel, initramfs and kernel command line.
+    /// A unified kernel image: one file with kernel, initramfs and kernel command line.
     Whole,
 }
 

@@ -26,7 +26,7 @@ pub async fn blocking_shutdown() -> Option<String> {
     judge(printed, || std::fs::read_dir(LOCKS).is_ok_and(|mut locks| locks.next().is_some()))
 }
 
-/// Names a blocking program in what `busctl` has `printed`. Without an answer, each lock that logind has may be one.
+/// Names a blocking program in the output of `busctl`. Without usable output, any lock of logind counts as blocking.
 fn judge(printed: Result<String, String>, has_locks: impl Fn() -> bool) -> Option<String> {
     match printed.and_then(|printed| first_blocking(&printed)) {
         Ok(blocking) => blocking,
@@ -36,14 +36,16 @@ fn judge(printed: Result<String, String>, has_locks: impl Fn() -> bool) -> Optio
     }
 }
 
-/// Reads the type and the number of the locks, and for each its kinds, holder, reason, mode, user and process.
+/// Describes the first lock that blocks a shutdown.
+///
+/// `busctl` prints the D-Bus type and the number of locks, and then for each its kinds, holder, reason, mode, user and process.
 fn first_blocking(printed: &str) -> Result<Option<String>, String> {
     let words = shlex::split(printed).unwrap_or_default();
     let Some((locks, [])) = words.get(2..).map(<[String]>::as_chunks) else {
         return Err("its answer is unreadable".to_owned());
     };
     Ok(locks.iter().find_map(|[what, who, why, mode, _, pid]| {
-        // The mode `block-weak` does not bind root, and `delay` ends by itself.
+        // The mode `block-weak` does not apply to root, and `delay` ends by itself.
         let blocks = mode == "block" && what.split(':').any(|kind| kind == "shutdown");
         blocks.then(|| format!("process {pid} inhibits a shutdown: {who} ({why})"))
     }))

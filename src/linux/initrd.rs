@@ -1,7 +1,8 @@
 //! Reads the initramfs that this machine has booted, as its loader delivered it.
 //!
-//! The kernel keeps it in memory only with [`RETAIN`] on its line. Linux 6.8 and later show it in sysfs. Older x86 kernels
-//! name its physical address in their boot parameters (Documentation/arch/x86/boot.rst), and `/proc/kcore` has the bytes.
+//! The kernel keeps it in memory only with [`RETAIN`] on the kernel command line. Linux 6.8 and later show it in sysfs.
+//! Older x86 kernels name its physical address in their boot parameters (Documentation/arch/x86/boot.rst), and
+//! `/proc/kcore` has the bytes.
 
 use std::fs::{self, File};
 use std::io;

@@ -1,4 +1,6 @@
 //! Finds out whether jobs of a workload manager run on this machine.
+//!
+//! A job is a Slurm step in `/proc`, or a marker: any entry in a directory that the caller names.
 
 use std::fs;
 use std::path::{Path, PathBuf};
@@ -29,7 +31,7 @@ impl JobFinder {
         if let Some(marker) = entries(&self.markers).next() {
             return Some(marker.file_name().to_string_lossy().into_owned());
         }
-        // Several machines of a lab see the same processes.
+        // Several machines of a lab see the same processes, so skip steps in other network namespaces.
         let network = |process: &Path| fs::read_link(process.join("ns/net")).ok();
         let own = network(&self.processes.join("self"));
         let is_own_step = |process: &PathBuf| {

@@ -130,7 +130,7 @@ fn done_within(timeout: Duration, work: impl FnOnce() + Send + 'static) -> bool 
     wait.recv_timeout(timeout).is_ok()
 }
 
-/// Whether a program's lock can prevent a shutdown. It binds root from systemd 257 on.
+/// Whether a program's inhibitor lock can prevent a shutdown. From systemd 257 on, such a lock also stops root.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Inhibitors {
     /// systemd decides.
@@ -153,7 +153,7 @@ pub fn restart(how: Restart, inhibitors: Inhibitors) -> anyhow::Result<()> {
     }
     match how {
         Restart::Firmware => run("reboot", &[]),
-        // Only systemd supports this.
+        // Only systemd can shut down into a loaded kernel, so this process does the shutdown itself.
         Restart::Kexec => end_and_kexec(),
     }
 }
@@ -184,7 +184,7 @@ fn run(program: &str, arguments: &[&str]) -> anyhow::Result<()> {
         format!("this machine has no program `{program}`: reboot it in another way, or use --force")
     })?;
     let mut command = Command::new(&found);
-    // For a kernel that cannot be unloaded, and for a root in /run/nextroot (systemctl(1)).
+    // Keeps `systemctl reboot` from using a kernel that could not be unloaded, or a root in /run/nextroot (systemctl(1)).
     command.env("SYSTEMCTL_SKIP_AUTO_KEXEC", "1").env("SYSTEMCTL_SKIP_AUTO_SOFT_REBOOT", "1");
     let status = command.args(arguments).stdin(Stdio::null()).status();
     let status = status.with_context(|| format!("cannot run {}", found.display()))?;

@@ -14,7 +14,7 @@ use anyhow::{Context, ensure};
 
 use crate::file_head;
 
-/// The file of a first stage with the aliases of the kernel's network drivers that it lacks, like `modules.alias`.
+/// The file that lists the aliases of the network drivers that a first stage omits, in the format of `modules.alias`.
 pub const LEFT_OUT: &str = "modules.left-out";
 
 /// Largest index file that is read, in bytes; `modules.alias` of a distribution's kernel has about 2 MB.

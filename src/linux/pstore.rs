@@ -26,7 +26,7 @@ pub struct Crash {
 }
 
 impl Crash {
-    /// Returns the last crash of which `directory` has records. The running kernel has `started` by this clock.
+    /// Returns the last crash of which `directory` has records. `started` is when the running kernel booted.
     pub fn last(directory: &Path, started: SystemTime) -> Option<Self> {
         let records: Vec<Record> = files(directory).iter().filter_map(|path| Record::read(path)).collect();
         // The kernel writes part 1 first. Slow firmware takes many seconds for the rest.

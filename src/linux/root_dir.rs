@@ -4,8 +4,8 @@
 //! [`RootDir`]: links and `..` stay inside the root (`openat2(2)`, `RESOLVE_IN_ROOT`), and only regular files are
 //! opened. Paths may begin with `/`.
 //!
-//! Users of a running system can make links at any moment. So [`RootDir::node`] and [`RootDir::set_node`] follow none
-//! below a directory that a user can change. They work on the directory that they have opened, and never on a path again.
+//! Users of a running system can make links at any moment. So [`RootDir::node`] and [`RootDir::set_node`] follow no link
+//! below a directory that a user can change. They open the parent directory once, and then use only its file descriptor.
 
 mod labels;
 mod walk;
@@ -83,14 +83,16 @@ impl RootDir {
         Ok(Self { directory, links: Links::None, labels: self.labels.clone() })
     }
 
-    /// Returns the error that names a user's link on the way to the directory `path`, if there is one.
+    /// Returns an error if the path to the directory `path` contains a link that a user may have made.
     pub fn redirection(&self, path: impl AsRef<Path>) -> Option<io::Error> {
         let error = self.guarded_directory(path.as_ref()).err()?;
         (error.kind() == ErrorKind::PermissionDenied && error.raw_os_error().is_none()).then_some(error)
     }
 
-    /// Whether a user may have created the file `path`, whose owner is `owner`, or a directory above it, in a directory that
-    /// belongs to somebody else and that others can write to, such as `/tmp`. Always false for a file of root.
+    /// Whether a user may have planted the file `path` in a shared directory, such as `/tmp`.
+    ///
+    /// That is the case if the file, whose owner is `owner`, or a directory above it belongs to a user, and its parent belongs to
+    /// somebody else and is writable for others. Always false for a file that root owns.
     pub fn is_planted(&self, path: impl AsRef<Path>, owner: Owner) -> bool {
         let is_planted = || {
             let mut uid = owner.uid;

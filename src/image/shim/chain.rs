@@ -11,10 +11,10 @@ use operator::cold_start::shims::Chain;
 
 use crate::shim::trust;
 
-/// Most bytes that are read of a loader. In a foreign image, any file can have the name of GRUB.
+/// Maximum size of a loader, in bytes. In a third-party image, any file can have the name of GRUB.
 const MAX_PROGRAM: u64 = 256 << 20;
 
-/// Reads the loaders of `release`; `None` if it has no shim, or none of the `stores` has one of them.
+/// Reads the shim and GRUB of `release`; `None` if either is missing in it or in all `stores`.
 #[must_use]
 pub fn read_chain(stores: &[&Store], release: &Release) -> Option<Chain> {
     let whole = |blob: &BlobRef| read(stores, blob, 0..blob.size);

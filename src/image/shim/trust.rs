@@ -2,6 +2,7 @@
 //!
 //! A shim carries its distribution's certificates in the section `.vendor_cert`, and starts what they have signed. The
 //! section `.sbatlevel` has the oldest generation of each program that it still starts (SBAT.md in shim's source).
+//! A generation here is SBAT's security version, which a program states in its section `.sbat`.
 
 use std::collections::BTreeSet;
 use std::fs;
@@ -34,7 +35,7 @@ pub(super) fn authorities(program: &[u8]) -> BTreeSet<&'static str> {
     AUTHORITIES.into_iter().filter(|name| signatures_name(program, name)).collect()
 }
 
-/// Whether some firmware with the factory's keys lacks the authorities that have signed `shim`.
+/// Whether one of Microsoft's authorities has not signed `shim`. Firmware that trusts only that one refuses the shim.
 pub(crate) fn lacks_an_authority(shim: &[u8]) -> bool {
     authorities(shim).len() < AUTHORITIES.len()
 }

@@ -19,7 +19,7 @@ pub(super) struct Extended {
     pub(super) sparse_size: Option<u64>,
     /// Offset and length of each of its pieces.
     pub(super) sparse_numbers: Vec<u64>,
-    /// Whether these are at the beginning of the data instead.
+    /// Whether the offsets and lengths are at the beginning of the member's data, and not in `sparse_numbers`.
     pub(super) sparse_map_in_data: bool,
     /// The records that have no field here, such as extended attributes.
     pub(super) records: Vec<u8>,

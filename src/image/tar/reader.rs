@@ -81,7 +81,7 @@ pub(crate) struct TarReader<R> {
     /// Stored bytes of the current member that were not read yet, and the padding after them.
     left: u64,
     padding: u64,
-    /// Where these bytes belong, if the member is a sparse file.
+    /// The offsets of the stored bytes in the file, if the member is a sparse file.
     map: Option<Map>,
     /// Name of the last member, for errors.
     after: String,

@@ -1,6 +1,6 @@
 //! Files stored without their holes: the four formats of GNU tar (GNU tar manual, appendix "Storing Sparse Files").
 //!
-//! The packer finds holes by itself, so they are filled with zeros on the way.
+//! The reader fills the holes with zeros, because the code that packs the root finds them again by itself.
 
 use std::io::Read;
 

@@ -2,6 +2,9 @@
 //!
 //! The simulation runs the product's own code: [`model::crowd`], the download slots of each [`Server`], and the swarm
 //! of [`Members`]. This file stands in for iPXE and for the agent's download task. Times are microseconds since power-on.
+//!
+//! A server is a node that has the boot blobs and sends them. A boot script lists some servers as peers, and the client
+//! tries them one after the other. One pass through that list is a round.
 
 use std::cmp::Reverse;
 use std::collections::{BinaryHeap, HashMap};
@@ -21,7 +24,7 @@ use super::server::{Request, Server};
 use super::time::{SECOND, micros, time};
 use super::{Machine, content_rate};
 
-/// The machine that runs from the start. The first script comes from it, and names it first, so all others do too.
+/// The machine that runs from the start. It sends the first boot script and is that script's first peer, as in all later ones.
 const ORIGIN: usize = 0;
 /// The kernel's part of the boot size, as in the lab's Debian: 14 of 24 MB.
 const KERNEL_PART: (u64, u64) = (14, 24);
@@ -48,17 +51,17 @@ pub(super) struct Boots {
 enum Event {
     /// The machine gets a new script.
     Script,
-    /// The machine's request reaches the script's present peer.
+    /// The machine's request reaches the peer that its script is trying.
     Request(Part),
     /// The machine's agent starts.
     Agent,
     /// The agent has the release, and decides what to download first.
     Release,
-    /// The agent has put off the boot blobs, and checks whether they are needed.
+    /// The agent has postponed fetching the boot blobs, and checks whether waiting machines need another server.
     Demand,
-    /// The agent has the boot blobs.
+    /// The agent has fetched the boot blobs, and becomes a server.
     Serves,
-    /// The agent checks whether its root still waits.
+    /// The agent checks whether to keep delaying the download of its root, in favour of other machines' kernels.
     Yields,
     /// Something is due in the machine's server.
     Wake,
@@ -66,8 +69,9 @@ enum Event {
 
 #[derive(Debug, Default)]
 struct Client {
-    /// The peers of its script, the one at which it waits, and the attempts so far.
+    /// The peers in the machine's boot script.
     peers: Vec<usize>,
+    /// The index in `peers` of the one peer at which the machine waits for a download slot in `WAITING_ROUND`.
     waits_at: usize,
     attempts: usize,
     has_kernel: bool,
@@ -229,7 +233,7 @@ impl KernelDownloads<'_> {
         self.at_server(client.peers[position], |server| server.request(now, request, wait));
     }
 
-    /// Changes the server of a machine, and lets the clients go on whose requests have ended.
+    /// Applies `change` to the server on `machine`, and schedules the next step of each client whose request has ended.
     fn at_server(&mut self, machine: usize, change: impl FnOnce(&mut Server)) {
         let Some(server) = self.servers.get_mut(&machine) else { return };
         let before = server.deadline().filter(|&at| at > self.now);
@@ -269,6 +273,7 @@ impl KernelDownloads<'_> {
         self.members.servers(machine).len()
     }
 
+    /// Starts an agent's download of the boot blobs. It counts as sent by the origin only while there is no other server.
     fn fetch_boot_blobs(&mut self, machine: usize) {
         if self.servers.len() == 1 {
             self.boots.from_origin += self.machine.boot_size;
@@ -281,6 +286,7 @@ impl KernelDownloads<'_> {
         self.members.set_boots(machine);
     }
 
+    /// Starts the download of the machine's root, or checks again later if its `RootDelay` continues.
     fn yield_to_kernels(&mut self, machine: usize) {
         let now = self.now;
         let loading = self.loading;

@@ -1,4 +1,6 @@
-//! What the nodes of a cold start know of each other: from the simulated swarm, or everything at once.
+//! Tracks which servers each node of a simulated cold start knows. A server is a node that can boot other machines.
+//!
+//! The nodes learn of servers through a simulated swarm. Without one, all nodes know each server at once.
 
 use std::time::Duration;
 
@@ -18,7 +20,7 @@ const SETTLING: Duration = Duration::from_secs(10);
 pub struct Swarm {
     /// The fewest peers that a node has in the end.
     pub fewest_peers: usize,
-    /// The most.
+    /// The most peers that a node has in the end.
     pub most_peers: usize,
     /// The most bytes that a node has sent for membership and records.
     pub most_sent: u64,
@@ -26,7 +28,7 @@ pub struct Swarm {
 
 /// The nodes. Machine 0 is the origin.
 pub(super) enum Members {
-    /// The shipped cores of membership, dialling and records.
+    /// A simulated network that runs the product's own logic for membership, dialling and records.
     Swarm(Box<Network>),
     /// No swarm: all nodes know these servers.
     Known(Vec<usize>),
@@ -54,6 +56,7 @@ impl Members {
         }
     }
 
+    /// Announces that `machine` has become a server.
     pub(super) fn set_boots(&mut self, machine: usize) {
         match self {
             Self::Swarm(network) => network.set_boots(machine),
@@ -61,7 +64,7 @@ impl Members {
         }
     }
 
-    /// Returns the other nodes of which `machine` knows that they boot machines.
+    /// Returns the servers that `machine` knows, without itself.
     pub(super) fn servers(&self, machine: usize) -> Vec<usize> {
         let mut servers = match self {
             Self::Swarm(network) => network.booting(machine),
@@ -71,7 +74,9 @@ impl Members {
         servers
     }
 
-    /// Lets the swarm of the origin and so many `machines` settle after the `last` one, and returns its links and figures.
+    /// Lets the swarm settle, and returns its links and figures; `None` without a swarm.
+    ///
+    /// `machines` is the number of nodes without the origin, and `last` the time at which the last one begins its root.
     pub(super) fn finish(self, machines: usize, last: Duration) -> Option<(Vec<LinkChange>, Swarm)> {
         let Self::Swarm(mut network) = self else { return None };
         network.run_until(network.now().max(last) + SETTLING);

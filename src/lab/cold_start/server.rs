@@ -24,9 +24,9 @@ pub(super) struct Request {
 #[derive(Debug)]
 struct Download {
     request: Request,
-    /// `None` for a file that is too small to need one.
+    /// The download's slot; `None` for a file that is too small to need one.
     slot: Option<Priority>,
-    /// Millionths of a byte.
+    /// What remains to be sent, in millionths of a byte: a rate in bytes per second times microseconds has that unit.
     left: u64,
     next_check: u64,
     paused_since: Option<u64>,
@@ -44,7 +44,7 @@ pub(super) struct Server {
     /// The clients that wait, and until when.
     waiting: Vec<(Priority, u64)>,
     now: u64,
-    /// Millionths of a byte.
+    /// What the server has sent, in millionths of a byte.
     sent: Sent,
     /// Requests that have ended, and whether the machine got its file.
     pub(super) ended: Vec<(Request, bool)>,

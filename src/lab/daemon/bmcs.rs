@@ -1,7 +1,7 @@
 //! The BMCs of lab machines: `ipmi_sim` and `sushy-emulator`, each BMC on a host of its own.
 //!
 //! They share a management switch, to which every host of the lab has the interface `bmc0`. Addresses and users are
-//! those of the fabric's configuration. The emulators and the daemon meet in two files of the BMC's directory: the daemon
+//! those of the fabric's configuration. Emulators and daemon communicate through two files in the BMC's directory: the daemon
 //! writes the machine's state to `power`, and an emulator writes a request to `wanted`. Both hold 0 or 1.
 //!
 //! Three threads for each BMC serve those files and the serial port. They end with the daemon.
@@ -27,9 +27,9 @@ use crate::topology::MachineInstance;
 const PASSWORD: &str = "lab";
 /// The interface of hosts on the management switch.
 const INTERFACE: &str = "bmc0";
-/// The address before that of the first host there, in a range for tests (RFC 2544).
+/// Hosts on the management switch get the addresses after this one, which is in a range for tests (RFC 2544).
 const HOSTS: Ipv4Addr = Ipv4Addr::new(198, 19, 0, 0);
-/// How often the threads look for news.
+/// How often the threads poll for power requests and console output.
 const POLL: Duration = Duration::from_millis(50);
 /// How long an emulator may take to listen, on a busy computer.
 const START: Duration = Duration::from_secs(120);
@@ -45,7 +45,7 @@ esac
 "#;
 /// The commands that give `ipmi_sim` a controller with a chassis (ipmi_sim_cmd(5)).
 const CONTROLLER: &str = "mc_setbmc 0x20\nmc_add 0x20 0 no-device-sdrs 0 1 0 0x80 0 0\nmc_enable 0x20\n";
-/// The configuration of `sushy-emulator`, behind the values `USER`, `PASSWORD` and `SYSTEM`.
+/// The configuration of `sushy-emulator`. `start_redfish` prepends the definitions of `USER`, `PASSWORD` and `SYSTEM`.
 const SUSHY: &str = r#"
 import os, pathlib, bcrypt
 from sushy_tools.emulator.main import app
@@ -152,7 +152,7 @@ impl Daemon {
         fs::create_dir_all(directory.join("state"))?;
         fs::write(directory.join("power"), "0")?;
         fs::write(directory.join("boot"), "default")?;
-        // As on real hardware, the console needs IPMI in either case.
+        // As on real hardware, the serial console needs IPMI, also if the BMC uses Redfish.
         let serial = start_ipmi(host, &directory, bmc)?;
         if bmc.protocol == Protocol::Redfish {
             start_redfish(host, &directory, bmc, machine)?;

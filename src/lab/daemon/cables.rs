@@ -116,7 +116,9 @@ impl Daemon {
         self.connect(&machine.name, 0, port, machine.text.switch.get_ref(), machine.text.blocked)
     }
 
-    /// Gives the new port `number` of a node the settings of its switch, and the faults that are in force.
+    /// Applies the switch's settings and the current faults to the newly created `port` of the node `name`.
+    ///
+    /// `number` is the port's index in the node. `blocked` is the node's own spanning-tree delay, if the topology sets one.
     pub(super) fn connect(
         &self,
         name: &str,
@@ -132,7 +134,7 @@ impl Daemon {
         let cable = self.cable(name);
         cable.apply(port, &Cable::default(), self.usual_rate(name, number))?;
         match self.topology.blocked_at(switch, blocked) {
-            // The kernel refuses this for a port that is down.
+            // The kernel refuses to block a port that is down.
             Some(time) if !cable.is_down => block(port, time),
             _ => Ok(()),
         }
@@ -186,6 +188,7 @@ impl Daemon {
         Ok(())
     }
 
+    /// Partitions the switch `name`: cuts the nodes and switches in `away` off from its other ports.
     pub(super) fn split(&self, name: &str, away: &[String]) -> anyhow::Result<()> {
         let _one_at_a_time = self.powering.lock();
         let switch = self.switch(name)?;

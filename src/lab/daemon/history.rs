@@ -1,4 +1,6 @@
-//! What each node has done. The timeline forgets old events, and a hundred machines write many.
+//! Summarises the events of each host and machine: its boots, its phases and its downloaded roots.
+//!
+//! The lab's event log (the timeline) cannot serve for that: it drops old events, and a hundred machines write many.
 
 use std::collections::HashMap;
 use std::sync::Arc;
@@ -48,7 +50,7 @@ impl NodeHistory {
 
 #[derive(Default)]
 pub(super) struct History {
-    /// The index of the first event that is not yet part of it.
+    /// The index of the first event of the timeline that has not been processed.
     next: u64,
     nodes: HashMap<String, NodeHistory>,
 }

@@ -28,7 +28,7 @@ impl Daemon {
         let addresses = text.address.as_ref().map_or(&[][..], |addresses| &addresses.get_ref().0);
         let switch = self.switch(switches.first().context("no switch is given")?)?;
         let host = self.lab.host_with_mac(name, host_mac(name, "eth0"), switch)?;
-        // Otherwise its name would remain in use.
+        // Delete the host after a failure, or its name would remain in use.
         self.set_up_host(&host, name, text, addresses).inspect_err(|_| drop(host.delete()))
     }
 
@@ -53,7 +53,7 @@ impl Daemon {
             ports.push(port);
             if let Some(address) = addresses.get(number) {
                 let families = families_at(configuration.as_deref(), address);
-                // A node adds its IPv6 address by itself. Without IPv4 it takes the written address as its number.
+                // `bootfabric up` adds its IPv6 address by itself. Without IPv4, it derives that from `--address`.
                 if !text.node || number > 0 {
                     add_ipv6(host, &interface, address, families)?;
                 } else if !families.has_ipv4() {

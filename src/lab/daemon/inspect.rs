@@ -41,7 +41,8 @@ impl Daemon {
         Ok(bytes)
     }
 
-    /// Returns how many copies of the root a machine, or those below a switch, have received from elsewhere.
+    /// Returns how many copies of the root a machine has received.
+    /// For a switch, sums what the machines below it have received, without what they sent to each other.
     fn copies_in(&self, name: &str) -> anyhow::Result<f64> {
         let machines = self.topology.machines();
         let inside =

@@ -40,7 +40,7 @@ impl Daemon {
                 .note(name, json!({"event": "power-on", "firmware": "light", "mac": mac.to_string()}));
             light::Machine::power_on(host.clone(), spec)
         };
-        // Otherwise its name would remain in use.
+        // Delete the host after a failure, or its name would remain in use.
         start().inspect_err(|_| drop(host.delete()))
     }
 
@@ -70,7 +70,7 @@ impl Daemon {
     ) -> anyhow::Result<()> {
         machine.set_paused(is_paused)?;
         self.lab.timeline().note(name, json!({"event": if is_paused { "pause" } else { "resume" }}));
-        // The kernel refuses this for a port that is down.
+        // The kernel refuses to change the forwarding state of a port that is down.
         if !self.cable(name).is_down {
             machine.host().port().forward(!is_paused)?;
         }
@@ -110,7 +110,7 @@ impl Daemon {
         }
     }
 
-    /// Checks a machine that has `booted`, as the lab's script does in an emulated one.
+    /// Runs the health check after the event `booted`, with retries, as the lab's script does in an emulated machine.
     fn check_first_health(&self, machine: &Machine, booted: &netlab::Event) {
         let began = Instant::now();
         let mut result = self.check_health(machine);

@@ -15,7 +15,7 @@ use crate::topology::secure_boot::{EXPORTED, SecureBoot};
 use crate::topology::{FirmwareKind, MachineInstance};
 use crate::units::Mebibytes;
 
-/// The end of the first line of a first stage, which then loads the drivers.
+/// The end of the first line that a first stage prints on the console. It loads the drivers after that line.
 const FIRST_STAGE: &str = ": first stage";
 
 impl Daemon {
@@ -80,7 +80,7 @@ impl Daemon {
         if !text.serial {
             hardware = hardware.without_serial_console();
         }
-        // iPXE gives up before spanning tree lets the port forward.
+        // The firmware must retry: iPXE gives up before the site's spanning tree lets the port forward.
         if self.topology.is_in_site(text.switch.get_ref()) {
             hardware = hardware.retry_boot();
         }
@@ -107,7 +107,7 @@ impl Daemon {
             }
             anyhow::Ok(())
         };
-        // Otherwise its name would remain in use.
+        // Delete the machine after a failure, or its name would remain in use.
         connect().inspect_err(|_| drop(on.delete()))?;
         Ok(on)
     }

@@ -9,7 +9,7 @@ use model::limits::Rate;
 use netlab::Impairment;
 use serde::{Deserialize, Serialize};
 
-/// A request. Names of nodes may contain `*`.
+/// A request. A node here is any host or machine of the lab, and its name may contain the wildcard `*`.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
 pub enum Request {
@@ -19,7 +19,7 @@ pub enum Request {
     Power(Power, Vec<String>),
     /// Change the cables of nodes, or the uplinks of switches.
     Link(Vec<String>, LinkChange),
-    /// Cut the nodes and switches off from the others on the switch.
+    /// Partition a switch (first field): cut the listed nodes and switches off from its other ports.
     Split(String, Vec<String>),
     /// Join the halves of a switch again, or restore the image of a host.
     Heal(String),
@@ -201,7 +201,7 @@ pub struct Executed {
     pub status: i32,
     /// What the command printed.
     pub output: String,
-    /// Whether it has printed more than the lab carries.
+    /// Whether the output was truncated at the lab's size limit.
     #[serde(default)]
     pub is_cut: bool,
 }

@@ -15,7 +15,7 @@ use crate::site::computers::{self, Outcome};
 use crate::site::leases::{Lease, LeaseWatch};
 use crate::topology::site::{COMPUTERS, HOSTS, LEASE_FILE, ROUTER, SERVER};
 
-/// The time between two computers that ask for an address, and between two looks at the leases.
+/// The time between the DHCP requests of two simulated computers, and between two reads of the lease file.
 const INTERVAL: Duration = Duration::from_secs(1);
 /// Timeout for the site's programs to start.
 const START_TIMEOUT: Duration = Duration::from_secs(60);
@@ -107,7 +107,7 @@ impl Daemon {
     fn watch_leases(&self) {
         let mut machines = self.topology.machines();
         machines.retain(|machine| self.topology.is_in_site(machine.text.switch.get_ref()));
-        // By the machine, and the first event after its power-on.
+        // The key is the machine's name and the index of its first event since power-on, so a power cycle starts a new watch.
         let mut watches = BTreeMap::<(&str, u64), LeaseWatch>::new();
         loop {
             let now = SystemTime::UNIX_EPOCH.elapsed().unwrap_or_default().as_secs();
@@ -131,7 +131,8 @@ impl Daemon {
         }
     }
 
-    /// Returns the first event after a machine's power-on, and its address; `None` unless its node has started since.
+    /// Returns the index of the first event since a machine's power-on, and the machine's address.
+    /// Returns `None` if the machine is off, or its node has not started yet.
     fn running_at(&self, name: &str) -> Option<(u64, Ipv4Addr)> {
         let since = self.node(name).ok()?.since;
         let address = self.watched(name).address().parse().ok()?;

@@ -17,7 +17,7 @@ use crate::probe::{HEALTH_LIMIT, health_command};
 const POLL: Duration = Duration::from_millis(200);
 /// How long a program takes to fail for a wrong argument or a missing file.
 const START: Duration = Duration::from_millis(300);
-/// Pause between two questions to a machine.
+/// Pause between two health checks of a machine.
 const ASK_AGAIN: Duration = Duration::from_secs(1);
 /// Timeout of a command that checks a machine.
 const CHECK_TIMEOUT: Duration = Duration::from_secs(HEALTH_LIMIT);
@@ -127,7 +127,7 @@ impl Daemon {
             }
             State::Healthy => self.wait_until_serving(name, within),
             State::Serving => poll(name, "does not serve", within, || {
-                // The lab's own fault is the better reason: a silenced node blames its firewall.
+                // Report an injected fault first: a node whose ports the lab blocks would blame its own firewall.
                 let node = self.check_serving(name)?;
                 Ok(self.cable(name).check_services().and(node))
             }),
@@ -166,7 +166,7 @@ impl Daemon {
         self.ask(machine, &health_command(&self.topology.health))
     }
 
-    /// Runs a command that prints why it fails.
+    /// Runs a shell command in a machine. If the command fails, its output is the error.
     fn ask(&self, machine: &Machine, command: &str) -> Result<(), String> {
         let executed = self.execute(machine, command, CHECK_TIMEOUT).map_err(|error| error.to_string())?;
         if executed.status == 0 { Ok(()) } else { Err(executed.output.trim().to_owned()) }
@@ -180,7 +180,7 @@ impl Daemon {
         })
     }
 
-    /// Checks whether a node serves now. The outer error says that waiting is of no use.
+    /// Checks whether a node serves now. The outer error is permanent; after the inner one, the caller may retry.
     fn check_serving(&self, name: &str) -> anyhow::Result<Result<(), String>> {
         let on = self.on(name)?;
         let boot = self.watched(name);
@@ -200,7 +200,7 @@ impl Daemon {
             return Ok(Err("its link is down".to_owned()));
         }
         Ok(boot.check_node().and_then(|()| match &on {
-            // Before that, the first stage keeps the node running.
+            // Until the system has booted, the first stage keeps the node running, so it needs no check.
             RunningNode::Machine(machine) if boot.has_booted() => {
                 self.ask(machine, &format!("{PROGRAM} status >/dev/null"))
             }
@@ -219,7 +219,8 @@ fn check_programs(name: &str, host: &RunningHost) -> anyhow::Result<()> {
     Ok(())
 }
 
-/// Repeats `check` until it succeeds or fails for good. After `within`, the error says that the node `lacks` its state.
+/// Repeats `check` until it succeeds, returns its outer error, or the timeout `within` expires.
+/// `lacks` is the wording for the timeout's message, such as "is not off".
 fn poll(
     name: &str,
     lacks: &str,

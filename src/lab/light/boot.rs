@@ -81,7 +81,7 @@ impl Boot {
     pub(super) fn end(&self) -> anyhow::Result<()> {
         self.progress.lock().is_off = true;
         self.woken.notify_all();
-        // Otherwise the kernel would close the connections of the killed processes.
+        // Take the link down first, or peers would see the kernel close the connections of the killed processes.
         self.host.port().down()?;
         Ok(self.host.delete()?)
     }
@@ -95,7 +95,7 @@ impl Boot {
         self.progress.lock().clone()
     }
 
-    /// Waits while the machine is paused, and fails if it is off. It stays on and running while the result is held.
+    /// Waits while the machine is paused, and fails if it is off. Holding the returned guard delays a pause or power-off.
     fn awake(&self) -> anyhow::Result<MutexGuard<'_, Progress>> {
         let mut progress = self.progress.lock();
         self.woken.wait_while(&mut progress, |progress| progress.is_paused && !progress.is_off);

@@ -1,4 +1,4 @@
-//! The DHCP client of a machine's iPXE. It takes the first offer of an address.
+//! Imitates iPXE's DHCP client for a light machine. The client accepts the first offer of an address.
 //!
 //! If that offer names no boot file, it takes the file of a ProxyDHCP server.
 
@@ -33,7 +33,9 @@ const LEAST_BYTES: usize = 300;
 
 pub(super) static NEXT_TRANSACTION: AtomicU32 = AtomicU32::new(1);
 
-/// A lease of either family. One of DHCPv6 has the numbers in its addresses, and no netmask.
+/// A lease from DHCP or DHCPv6.
+///
+/// For DHCPv6, `address` and `server` are the IPv4 addresses from which the IPv6 addresses are made, without a netmask.
 #[derive(Debug, Clone)]
 pub struct Lease {
     /// The machine's address.
@@ -112,7 +114,7 @@ impl Client {
         for timeout in TIMEOUTS {
             let seconds = u16::try_from(began.elapsed().as_secs()).unwrap_or(u16::MAX);
             let message = message(self.mac, self.transaction, seconds, kind, &[options, IPXE].concat());
-            // This fails while a fault drops the packet.
+            // Sending fails while an injected fault drops the packet.
             let _ = self.socket.send_to(&message, (Ipv4Addr::BROADCAST, 67));
             let end = Instant::now() + timeout;
             while let Some(datagram) = receive(&self.socket, &mut buffer, end)? {

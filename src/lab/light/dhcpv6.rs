@@ -1,4 +1,6 @@
-//! The DHCPv6 client of a machine's iPXE. It takes the first offer. The kernel learns the router from advertisements.
+//! Imitates iPXE's DHCPv6 client for a light machine.
+//!
+//! The client accepts the first offer. The kernel learns the router from advertisements.
 
 use std::net::{Ipv6Addr, SocketAddrV6, UdpSocket};
 use std::sync::atomic::Ordering;
@@ -26,7 +28,7 @@ const ASSOCIATION: u16 = 3;
 const ADDRESS: u16 = 5;
 const ELAPSED: u16 = 8;
 const BOOT_URL: u16 = 59;
-/// The bytes of an association before its options.
+/// The bytes of an identity association (`IA_NA`) before its options.
 const ASSOCIATION_HEADER: usize = 12;
 
 struct Client {

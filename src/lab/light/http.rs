@@ -1,4 +1,4 @@
-//! The HTTP client of a machine's iPXE.
+//! Imitates iPXE's HTTP client for a light machine.
 
 use std::io::Write;
 use std::net::{SocketAddr, TcpStream};

@@ -45,7 +45,7 @@ pub(super) const MEMINFO: &str = "meminfo";
 pub(super) const EVENTS: &str = "/dev/ttyS1";
 /// The event with which a machine asks the lab for a power cycle.
 pub(crate) const RESET: &str = "reset";
-/// Longest wait, in milliseconds. The uptime changes after each.
+/// Timeout of each `poll`, in milliseconds. The machine's `/proc/uptime` is updated after each.
 const TICK: u16 = 1000;
 /// The pause before a node that has failed starts again, as in its unit.
 const RESTART_PAUSE: Duration = Duration::from_secs(2);
@@ -247,7 +247,7 @@ impl Init {
         Ok(())
     }
 
-    /// Ends the machine, whose node has ended with this `status`. Returns only an error.
+    /// Switches the machine off or requests its reboot, after its node has exited with `status`. Never returns `Ok`.
     fn end(&mut self, status: i32) -> anyhow::Result<()> {
         self.shell.finish_all(&self.events)?;
         match self.shutdown {

@@ -1,4 +1,4 @@
-//! Manages from outside the namespaces that replace a light machine's kernel.
+//! Starts process 1 of a light machine in new namespaces, which stand in for its kernel, and controls it from the lab's process.
 
 use std::fs::{self, File};
 use std::io::Write;
@@ -58,7 +58,7 @@ impl System {
             key: spec.key.clone(),
             memory_mib: spec.memory_mib,
             configures_first: spec.configures_first,
-            // The machine has not kept its first stage.
+            // A light machine discards the initramfs that it downloads, so its command line must not claim to retain it.
             line: text.replace(&format!("{RETAIN} "), ""),
             node,
         };

@@ -1,5 +1,6 @@
-//! Other people's computers: ordinary DHCP clients that do not boot from the network. Does no input or output.
+//! Simulates the other computers of a site, which is an existing network with its own DHCP server. Does no input or output.
 //!
+//! They are ordinary DHCP clients that do not boot from the network, so only the site's server should answer them.
 //! Unlike a real client, they look at every answer, and not only at the first.
 
 use netlab::Mac;
@@ -18,7 +19,7 @@ const WANTED: [u8; 5] = [55, 3, 1, 3, 6];
 /// What an answer means for the computers.
 #[derive(Debug, PartialEq, Eq)]
 pub(crate) enum Outcome {
-    /// The site has made an offer, which this message takes.
+    /// The site's server has made an offer. The value is the REQUEST that accepts it.
     Request(Vec<u8>),
     /// The site has given a lease.
     Leased,

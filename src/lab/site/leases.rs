@@ -1,4 +1,4 @@
-//! Reads the leases of dnsmasq, and follows that of one machine. Does no input or output.
+//! Parses the lease file of the site's DHCP server (dnsmasq), and checks that a machine keeps its lease. Does no input or output.
 
 use std::net::Ipv4Addr;
 

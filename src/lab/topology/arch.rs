@@ -40,7 +40,8 @@ impl Topology {
         machine.arch.or(self.defaults.arch).map_or(model::arch::OWN, |name| name.0) == Arch::Aarch64
     }
 
-    /// Returns a machine that boots `image` and has none of these architectures, as far as this file says.
+    /// Returns a machine that boots `image`, but whose architecture is not among those `built`.
+    /// Finds none if `config` is set, because that configuration then selects the images.
     #[must_use]
     pub fn machine_without(&self, image: &str, built: &[Arch]) -> Option<&str> {
         let is_left = |machine: &MachineSection| {

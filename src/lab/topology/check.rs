@@ -130,6 +130,7 @@ impl Topology {
         }
     }
 
+    /// Checks that each pattern in a switch's `dhcp-trust` matches a name in the topology.
     fn check_trust(&self, mistakes: &mut Mistakes) {
         let names = self.kinds();
         for (name, trusted) in
@@ -252,7 +253,7 @@ impl Topology {
         }
     }
 
-    /// Returns whether there is a switch of that name.
+    /// Returns whether the switch `name` exists, and records a mistake if it does not.
     pub(super) fn check_switch(
         &self,
         field: &str,

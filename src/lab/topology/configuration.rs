@@ -1,5 +1,6 @@
-//! The configuration of the lab's fabric: that of the cluster or a new one, with the lab's own kernel arguments and its
-//! health check.
+//! Writes the configuration of the lab's fabric, including the lab's own kernel arguments and health check.
+//!
+//! The basis is the real cluster's configuration if the topology sets `config`. Otherwise it is generated from the topology.
 
 use std::collections::{BTreeSet, HashSet};
 use std::fmt::Write;
@@ -20,11 +21,11 @@ const OWN: &str = "lab-machines.toml";
 const NEEDED_KERNEL_ARGS: &str = "console=ttyS0 bootfabric.events=/dev/ttyS1";
 /// Begins the lab's own file if it has arm64 machines: no `console=` suits both architectures.
 const OWN_CONSOLES: &str = "# Each image names its own console.\n";
-/// The address before that of the first machine's BMC, in a range for tests (RFC 2544).
+/// BMCs get the addresses after this one, which is in a range for tests (RFC 2544).
 const BMCS: Ipv4Addr = Ipv4Addr::new(198, 18, 0, 0);
 
 impl Topology {
-    /// Returns the files that `config` names. A twin gets no real secret.
+    /// Returns the files that `config` names. A twin gets stand-ins in place of the real secrets.
     pub(super) fn cluster_files(&self) -> anyhow::Result<ConfigurationFiles> {
         match &self.config {
             None => Ok(ConfigurationFiles::new()),
@@ -33,7 +34,7 @@ impl Topology {
         }
     }
 
-    /// Returns the files of the configuration, without what `network` adds.
+    /// Returns the files of the configuration, without the IPv6 settings that the field `network` adds.
     ///
     /// # Errors
     /// If the cluster's configuration cannot be read, or leaves no room for the lab's kernel arguments.
@@ -91,7 +92,7 @@ impl Topology {
     }
 }
 
-/// Adds the lab's entries in the `active` configuration of a running lab to the `files` that replace it.
+/// Copies the lab's own entries from the `active` configuration into the `files` that replace it.
 ///
 /// The lab's subnets and prefixes, and its names, images, groups and BMCs of machines stay unless `files` sets them.
 pub fn keep_own_entries(files: &mut ConfigurationFiles, active: &ConfigurationFiles) {

@@ -126,7 +126,8 @@ impl Topology {
     }
 }
 
-/// Adds what `network` has put into the `active` configuration to the `files` that replace it, unless they set it.
+/// Copies the entries that the field `network` generated from the `active` configuration into `files`.
+/// Skips the entries that `files`, the new configuration, sets itself.
 pub(super) fn keep_network(files: &mut ConfigurationFiles, active: &ConfigurationFiles) {
     let Some(earlier) = active.get(OWN) else { return };
     let parse = |content: &[u8]| String::from_utf8_lossy(content).parse::<toml::Table>().unwrap_or_default();

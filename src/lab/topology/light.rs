@@ -59,7 +59,7 @@ impl Topology {
         Ok(all.filter(|image| *image != LOCAL_DISK).map(str::to_owned).collect())
     }
 
-    /// Refuses the hardware that a light machine asks for, and keeps that of `[defaults]` from it.
+    /// Reports hardware fields of light machines as mistakes, and overrides the hardware of `[defaults]`.
     pub(super) fn simplify_light_machines(&mut self, mistakes: &mut Mistakes) {
         let mut machines = std::mem::take(&mut self.machine);
         for (name, machine) in machines.iter_mut().filter(|(_, machine)| self.is_light(machine)) {
@@ -76,7 +76,7 @@ impl Topology {
     }
 }
 
-/// Returns the fields of a section that only an emulator obeys.
+/// Returns the names of the fields that `machine` sets and that only an emulated machine supports.
 fn hardware_of(machine: &MachineSection) -> impl Iterator<Item = &'static str> {
     let fields = [
         ("arch", machine.arch.is_some()),

@@ -1,5 +1,5 @@
 //! The section `[router]`: one host between all switches that have a `subnet`, with a DHCP relay.
-//! Where a subnet has a prefix, it also routes IPv6, advertises itself and relays DHCPv6.
+//! Where a subnet has an IPv6 prefix, the router also routes IPv6, sends router advertisements and relays DHCPv6.
 //!
 //! Each such switch gets an uplink to a switch of its own, to which only the router is connected. So the rate, the faults
 //! and the metrics of uplinks apply to the cable between rack and router.
@@ -170,7 +170,7 @@ impl Topology {
         }
     }
 
-    /// Returns where the relay forwards the requests of `subnet`. The nodes inside of it hear them anyway.
+    /// Returns the relay's targets for DHCP requests from `subnet`. Omits targets inside it, which receive the broadcasts anyway.
     fn relay_targets(&self, subnet: Ipv4Net) -> Vec<Ipv4Addr> {
         let named = self.router.iter().flat_map(|router| &router.relay_to.get_ref().0);
         named.filter_map(|name| self.address_of(name)).filter(|target| !subnet.contains(target)).collect()
@@ -182,7 +182,7 @@ impl Topology {
         let mut options = String::new();
         for (_, subnet) in self.routed() {
             let Some(own) = ipv6(self.router_of(subnet)) else { continue };
-            // dnsmasq sets the flag M only for a range. A static one has no addresses to give.
+            // dnsmasq sets the managed flag (M) in its advertisements only for a DHCP range. A static range leases nothing.
             let _ = write!(options, " --dhcp-range={own},static");
             for target in self.relay_targets(subnet).into_iter().filter_map(ipv6) {
                 let _ = write!(options, " --dhcp-relay={own},{target}");

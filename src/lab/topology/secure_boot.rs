@@ -43,7 +43,7 @@ impl Topology {
             .any(|machine| matches!(self.secure_boot_of(machine), SecureBoot::Setup | SecureBoot::On))
     }
 
-    /// Returns the state of a machine's Secure Boot. The default is not meant for a machine that asks for a BIOS.
+    /// Returns the state of a machine's Secure Boot. `[defaults]` does not apply to a machine with `firmware = "bios"`.
     pub(crate) fn secure_boot_of(&self, machine: &MachineSection) -> SecureBoot {
         let default = self.defaults.secure_boot.filter(|_| machine.firmware != Some(FirmwareKind::Bios));
         machine.secure_boot.or(default).unwrap_or(SecureBoot::Off)

@@ -1,4 +1,4 @@
-//! The section `[site]`: somebody else's network, which shares no value with a fabric's defaults.
+//! The section `[site]`: simulates an existing network that a fabric joins. None of its values equals a fabric's default.
 //!
 //! It adds three hosts to a switch: a DHCP and name server, a stateful router, and other people's computers.
 
@@ -24,9 +24,10 @@ pub(crate) const HOSTS: [&str; 3] = [SERVER, ROUTER, COMPUTERS];
 pub(crate) const SERVER_ADDRESS: Ipv4Addr = Ipv4Addr::new(172, 20, 0, 253);
 const ROUTER_ADDRESS: Ipv4Addr = Ipv4Addr::new(172, 20, 0, 254);
 const COMPUTERS_ADDRESS: Ipv4Addr = Ipv4Addr::new(172, 20, 0, 252);
-/// The address before that of the first node that has none in the file.
+/// Hosts with `node = true` and no `address` get the addresses after this one.
 const NODES: Ipv4Addr = Ipv4Addr::new(172, 20, 1, 0);
-/// The prefix length of the subnet. With the fabric's default, the pool could reach the hosts only through the router.
+/// The prefix length of the subnet. With the fabric's default length, a machine with an address from the pool could reach
+/// the hosts only through the router.
 const PREFIX: u8 = 20;
 const POOL: &str = "172.20.8.1,172.20.14.254";
 /// An address that only the router leads to, in a range for documentation (RFC 5737).
@@ -37,7 +38,8 @@ pub(crate) const LEASE: Duration = Duration::from_secs(120);
 pub(crate) const LEASE_FILE: &str = "/run/site.leases";
 /// How long a new port listens and learns by default (IEEE 802.1D).
 const SPANNING_TREE: Duration = Duration::from_secs(30);
-/// Drops connections of which the router sees only one direction. A redirect would lead them around it.
+/// The router's setup command. Its stateful firewall drops connections of which it sees only one direction.
+/// ICMP redirects are off, because they would lead such connections around the router.
 const STATEFUL: &str = "\
     nft 'add table ip site; add chain ip site routed { type filter hook forward priority 0; }; \
     add rule ip site routed ct state invalid drop' && \
@@ -53,7 +55,8 @@ pub(crate) struct SiteSection {
     spanning_tree: Option<Time>,
 }
 
-/// Returns the command of the site's server. It does not ping, so only a lease keeps an address from others.
+/// Returns the command of the site's server.
+/// The server does not ping an address before it offers it, so only a lease protects an address that is in use.
 fn server_command() -> String {
     format!(
         "exec dnsmasq --no-daemon --conf-file=/dev/null --no-resolv --no-hosts --no-ping --dhcp-authoritative \
@@ -75,7 +78,8 @@ impl Topology {
         self.site.as_ref().is_some_and(|site| self.top_of(site.switch.get_ref()) == self.top_of(switch))
     }
 
-    /// Returns how long `switch` blocks a new port for which the file says `own`; `None` if it forwards at once.
+    /// Returns how long `switch` blocks a new port; `None` if it forwards at once.
+    /// `own` is the `blocked` field of the host or machine, which overrides the site's spanning tree.
     pub(crate) fn blocked_at(&self, switch: &str, own: Option<Time>) -> Option<Duration> {
         let site = self.site.as_ref().filter(|_| self.is_in_site(switch));
         let of_site = site.map(|site| site.spanning_tree.map_or(SPANNING_TREE, |time| time.0));

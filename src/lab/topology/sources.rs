@@ -18,7 +18,7 @@ impl Topology {
     /// What `config set` would refuse, or a machine that cannot boot over IPv6 because no subnet has a prefix.
     pub fn check_configuration(&self, settings: &Settings, heads: &Heads) -> anyhow::Result<()> {
         let image = &|image: &str| match split(image) {
-            // The store of an earlier version gets its heads when the lab converts its copy.
+            // A store of an older bootfabric has no `version/` heads until the lab converts its copy, so accept any image.
             _ if self.fabric.is_some() && heads.below("version/").next().is_none() => Ok(()),
             _ if self.fabric.is_some() => has_image(heads, image),
             (model::foreign::LOCAL_DISK, None) => Ok(()),

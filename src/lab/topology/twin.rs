@@ -1,6 +1,7 @@
 //! The field `twin`: a lab with the machines, racks and subnets of a cluster's configuration.
 //!
-//! It adds the sections that the file lacks. A section of the file with the same name keeps its own fields.
+//! This module adds the switches, machines and hosts that the topology file lacks. If the file already has a section of
+//! the same name, the fields that it sets there win.
 
 use std::collections::{BTreeMap, BTreeSet, HashSet};
 use std::net::Ipv4Addr;
@@ -21,9 +22,9 @@ pub const IN_TWIN: &str = "BOOTFABRIC_IN_TWIN";
 /// The names of the top switch of a twin with one subnet, and of the operator's computer.
 const CORE: &str = "core";
 const ORIGIN: &str = "origin";
-/// The host that stands for the DHCP server of a site.
+/// The host that stands in for the existing DHCP server of subnets with `dhcp = "site"`.
 pub(super) const DHCP_SERVER: &str = "dhcp-server";
-/// How many subnets have a machine that the relay forwards to, beside the operator's computer.
+/// The DHCP relay forwards to the operator's computer, and to one machine in each of at most this many subnets.
 const RELAY_TARGETS: usize = 2;
 
 /// The machines of one subnet, by their racks. Machines without a rack have an empty name there.
@@ -38,7 +39,7 @@ impl Segment<'_> {
     }
 }
 
-/// Returns the subnets that have some of these `machines`, after the fabric's own.
+/// Groups `machines` by subnet and rack. The fabric's own subnet comes first, even if it has no machine.
 fn segments<'a>(configuration: &'a Configuration, machines: &[&'a str]) -> Vec<Segment<'a>> {
     let own = configuration.link();
     let others = configuration.subnets().filter(|subnet| subnet.network != own.network);
@@ -129,7 +130,7 @@ impl Topology {
 struct Twin<'a> {
     topology: &'a mut Topology,
     configuration: &'a Configuration,
-    /// The place of the field `twin`, which errors name for all that it adds.
+    /// The span of the field `twin` in the file. Errors about generated sections point there.
     at: Range<usize>,
 }
 
@@ -208,7 +209,7 @@ impl Twin<'_> {
         self.topology.host.entry(self.spanned(name.to_owned())).or_insert(host);
     }
 
-    /// Adds the operator's computer to the fabric's `own` subnet, unless the file has a node.
+    /// Adds the operator's computer to the fabric's `own` subnet, unless the file has a host with `node = true`.
     fn add_origin(&mut self, own: &Segment<'_>, switch: &str, is_routed: bool) -> anyhow::Result<()> {
         if self.topology.host.values().any(|host| host.node) {
             return Ok(());
@@ -243,7 +244,8 @@ impl Twin<'_> {
         self.topology.router = Some(RouterSection::new(self.spanned(OneOrMany(targets))));
     }
 
-    /// Adds a DHCP server for the subnets with `dhcp = "site"`, unless the file may have one.
+    /// Adds a DHCP server for the subnets with `dhcp = "site"`.
+    /// Adds none if the file may have its own: a `[site]`, or a host with a `run` command.
     fn add_site_server(
         &mut self,
         own: &Segment<'_>,

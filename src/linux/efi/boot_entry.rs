@@ -10,7 +10,7 @@ const BOOT_ORDER: Variable = Variable { name: "BootOrder", vendor: GLOBAL };
 const DESCRIPTION: &str = "bootfabric";
 /// The attribute of an option that the firmware may start.
 const ACTIVE: u32 = 1;
-/// Type and subtype of the node that names a partition.
+/// Type and subtype of the device path node that names a partition.
 const HARD_DRIVE_NODE: [u8; 2] = [4, 1];
 /// Offset of the description in an option.
 const DESCRIPTION_AT: usize = 6;
@@ -31,8 +31,8 @@ pub struct BootPartition {
 impl Variables {
     /// Adds an option for the program `file` on `partition`, or replaces that of an earlier installation.
     ///
-    /// In the boot order it comes before each other installed system. Otherwise it follows the NICs, which
-    /// the fabric needs for orders and for a new installation.
+    /// In the boot order the option comes before every other installed system. As far as that allows, it follows the NICs,
+    /// because the fabric needs network boot for one-time boots and for a new installation.
     pub fn add_boot_entry(&self, partition: &BootPartition, file: &str) -> io::Result<()> {
         let stored = self.read(BOOT_ORDER)?.unwrap_or_default();
         let mut order: Vec<u16> = stored.as_chunks().0.iter().copied().map(u16::from_le_bytes).collect();
@@ -47,7 +47,7 @@ impl Variables {
         write(&self.option_path(number), PERSISTENT, &option(partition, file))?;
 
         order.retain(|other| *other != number);
-        // The machine has just booted from a NIC. Some firmware names those by paths of its own.
+        // The machine has just booted from a NIC, so the current option counts as one: some firmware has its own paths for NICs.
         let current =
             order.iter().position(|other| self.current_option() == Some(*other)).map_or(0, |at| at + 1);
         let nics = order.iter().skip(current).take_while(|other| self.option_has(**other, MAC_NODE)).count();

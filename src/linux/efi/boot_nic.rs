@@ -8,7 +8,7 @@ use crate::little_endian::u16_at;
 use crate::mac::Mac;
 
 const BOOT_CURRENT: Variable = Variable { name: "BootCurrent", vendor: GLOBAL };
-/// Type and subtype of the node with a MAC address (UEFI specification, section 10.3.4.11).
+/// Type and subtype of the device path node with a MAC address (UEFI specification, section 10.3.4.11).
 pub(super) const MAC_NODE: [u8; 2] = [3, 11];
 /// Type and subtype of the node for IPv6.
 const IPV6_NODE: [u8; 2] = [3, 13];

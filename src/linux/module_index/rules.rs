@@ -76,7 +76,7 @@ fn first_word(text: &str) -> (&str, &str) {
     text.split_once([' ', '\t']).map_or((text, ""), |(word, rest)| (word, rest.trim_start()))
 }
 
-/// Returns the parameters for the module `name` that the kernel `line` has behind [`STAGE`].
+/// Returns the parameters of the module `name` from the [`STAGE`] arguments of the kernel command `line`.
 pub fn for_stage(line: &str, name: &ModuleName) -> String {
     let pairs = parameters(line).filter_map(|word| word.strip_prefix(STAGE)?.split_once('.'));
     let own = pairs.filter(|(module, _)| ModuleName::new(module) == *name);

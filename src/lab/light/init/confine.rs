@@ -1,4 +1,4 @@
-//! Keeps the programs of a light machine from changing the real computer, also in a lab of root.
+//! Keeps the programs of a light machine from changing the real computer, even if root runs the lab.
 
 use std::collections::BTreeMap;
 use std::os::unix::process::CommandExt;
@@ -12,8 +12,8 @@ use seccompiler::{BpfProgram, SeccompAction, SeccompFilter};
 
 use super::mounts::PATH;
 
-/// The capabilities that reach only what the machine's namespaces contain (capabilities(7)). Using the network may still make the kernel
-/// load a module, as it may for any user.
+/// The capabilities that programs keep, because they affect only the machine's namespaces (capabilities(7)).
+/// Using the network may still make the kernel load a module, as it may for any user.
 const KEPT: CapabilitySet = CapabilitySet::DAC_OVERRIDE
     .union(CapabilitySet::FOWNER)
     .union(CapabilitySet::FSETID)
@@ -38,7 +38,8 @@ const CHOWN: &[libc::c_long] = &[
 /// The system calls of keyrings, which no namespace separates from those of the lab's user (keyrings(7)).
 const KEYRINGS: &[libc::c_long] = &[libc::SYS_add_key, libc::SYS_keyctl, libc::SYS_request_key];
 
-/// Restricts all programs that this process starts from now on. It keeps its own capabilities, so they cannot trace it.
+/// Restricts all programs that this process starts from now on.
+/// This process keeps its own capabilities, so those programs cannot trace it.
 pub(super) fn children() -> anyhow::Result<()> {
     let mut own = capabilities(None)?;
     own.inheritable = CapabilitySet::empty();

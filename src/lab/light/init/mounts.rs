@@ -16,7 +16,7 @@ use super::{EVENTS, MEMINFO, Setup};
 pub(super) const SYSROOT: &str = "/sysroot";
 /// Where the lab's unpacked roots are, until the machine has mounted its own.
 pub(super) const ROOTS: &str = "/roots";
-/// The search path. It begins with the programs that take the place of those of an init.
+/// The machine's `PATH`. It begins with the directory of the lab's own `reboot`, `halt` and `poweroff`.
 pub(super) const PATH: &str = "/run/lab:/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin";
 /// The commands that replace those of an init, with the signal that each sends to process 1.
 const SHUTDOWNS: [(&str, &str); 3] = [("reboot", "TERM"), ("halt", "USR1"), ("poweroff", "USR2")];
@@ -52,7 +52,7 @@ impl Uptime {
     }
 }
 
-/// Makes the files of the first stage, and leaves those of the lab for good.
+/// Builds the first stage's filesystem and pivots into it, which unmounts the lab's own files.
 pub(super) fn enter(setup: &Setup) -> anyhow::Result<Uptime> {
     let top = setup.directory.join("top");
     let at = |path: &str| top.join(path.trim_start_matches('/'));
@@ -105,7 +105,7 @@ pub(super) fn enter(setup: &Setup) -> anyhow::Result<Uptime> {
     let uptime = Uptime { file: replace("/proc/uptime", "")?, began: Instant::now() };
     uptime.update()?;
 
-    // pivot_root(2) has this way to do without a directory for the old root.
+    // `pivot_root(".", ".")` needs no directory for the old root: see pivot_root(2).
     nix::unistd::chdir(&top)?;
     nix::unistd::pivot_root(".", ".").context("cannot leave the lab's files")?;
     umount2(".", MntFlags::MNT_DETACH)?;

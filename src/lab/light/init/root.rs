@@ -1,6 +1,7 @@
 //! Mounts the root that a light machine has downloaded.
 //!
-//! Only the real root may mount a squashfs. So the first machine that has a root unpacks it, and each gets an overlay.
+//! Only the real root user may mount a squashfs. So the first machine that has downloaded an image's root unpacks it into
+//! a shared directory, and each machine mounts its own overlay on that.
 
 use std::fs::{self, File};
 use std::path::{Path, PathBuf};
@@ -24,7 +25,7 @@ pub(super) fn mount(blob: &str) -> anyhow::Result<()> {
     mount_new("overlay", Path::new(SYSROOT), MsFlags::MS_NOSUID | MsFlags::MS_NODEV, &options)
         .context("light machines need Linux 5.11 or later, with overlayfs")?;
     umount2(ROOTS, MntFlags::MNT_DETACH)?;
-    // An image may have a command of that name.
+    // This fails if the image already has a command of that name.
     let _ = RootDir::open(Path::new(SYSROOT))?.symlink(PROGRAM, "/usr/bin/bootfabric");
     Ok(())
 }
@@ -39,7 +40,7 @@ fn unpacked(blob: &str) -> anyhow::Result<PathBuf> {
     }
     let new = directory.with_extension("new");
     if new.exists() {
-        // Its machine has lost its power.
+        // The machine that was unpacking it has lost its power.
         fs::remove_dir_all(&new)?;
     }
     fs::create_dir(&new)?;

@@ -42,7 +42,7 @@ impl AsFd for Shell {
 
 impl Shell {
     pub(super) fn open(pipe: &Path) -> anyhow::Result<Self> {
-        // With a writer of its own the pipe never ends.
+        // Open the pipe for writing too, so that reading never sees an end of file.
         let opened = File::options().read(true).write(true).custom_flags(nix::libc::O_NONBLOCK).open(pipe);
         let pipe = opened.with_context(|| format!("cannot open {}", pipe.display()))?;
         Ok(Self { pipe, pending: Vec::new(), running: BTreeMap::new() })
