@@ -10,7 +10,7 @@ use toml::Spanned;
 use super::devices::{Disk, check_disks};
 use super::{HostSection, MachineInstance, MachineSection, Topology, matches};
 
-/// Maximum number of machines and hosts: each has a namespace.
+/// Maximum number of machines, hosts and switches together: each has a namespace.
 const MAX_NODES: usize = 1000;
 /// Longest name of a node or switch.
 const MAX_NAME: usize = 32;
