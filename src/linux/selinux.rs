@@ -64,7 +64,7 @@ impl Config {
         })
     }
 
-    /// Returns it with the knowledge whether the root has the module. `exists` looks for an absolute path.
+    /// Returns these settings with `has_module` filled in. `exists` checks an absolute path in the root.
     #[must_use]
     pub fn with_module(self, exists: impl Fn(&str) -> bool) -> Self {
         // bootc images keep the store of modules in `/etc`.
@@ -101,7 +101,7 @@ pub fn value(label: &str) -> Vec<u8> {
     [label.as_bytes(), b"\0"].concat()
 }
 
-/// Returns the result of setting a label. A filesystem without labels, such as NFS, is no error.
+/// Adds `label` to the error of setting it. A filesystem without labels, such as NFS, is no error.
 pub(crate) fn explain(done: io::Result<()>, label: &str) -> io::Result<()> {
     match done {
         Err(error) if error.kind() != io::ErrorKind::Unsupported => {

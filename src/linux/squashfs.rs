@@ -96,7 +96,7 @@ impl Superblock {
     /// The byte range of the superblock in the squashfs.
     pub const RANGE: Range<u64> = 0..SUPERBLOCK;
 
-    /// Reads it from `source`, where [`Superblock::RANGE`] must have arrived.
+    /// Reads the superblock from `source`, where [`Superblock::RANGE`] must have arrived.
     ///
     /// # Errors
     /// [`SquashfsError`].

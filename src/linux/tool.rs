@@ -1,7 +1,7 @@
 //! Runs the external programs that an operator's commands need.
 //!
-//! Owns their names, their Debian packages, their oldest usable versions, a fixed environment (so that the caller's cannot change the result) and the
-//! end of their messages for errors. Never uses a shell.
+//! Lists their names, their Debian packages and their oldest usable versions. Each runs in a fixed environment, so that the
+//! caller's environment cannot change the result. An error quotes the end of the program's stderr. Never uses a shell.
 
 use std::ffi::OsStr;
 use std::fmt;
@@ -180,7 +180,7 @@ impl Tool {
         command.env_clear().env("LC_ALL", "C").env("PATH", "/usr/local/bin:/usr/bin:/bin:/usr/sbin:/sbin");
         command.env("TMPDIR", tempfile::env::temp_dir());
         if self == OPENSSL {
-            // Nothing here needs the system's authorities, and each call would read them for 0.1 s.
+            // Nothing here needs the system's CA certificates, and each call would read them for 0.1 s.
             command.env("SSL_CERT_FILE", "/dev/null");
         }
         command.stdin(Stdio::null()).stdout(Stdio::null());

@@ -27,11 +27,12 @@ impl WorkDir {
 
     /// Creates a directory in `parent`, and removes this user's abandoned ones with the same `prefix`.
     pub fn create(parent: &Path, prefix: &str) -> io::Result<Self> {
+        // Called for its side effect: it removes the abandoned directories.
         drop(Self::kept(parent, prefix));
         loop {
             let path = tempfile::Builder::new().prefix(prefix).tempdir_in(parent)?.keep();
             match Self::open(&path) {
-                // Another command has taken it for an abandoned one.
+                // Another command found the new directory before it was locked, and treats it as abandoned. Try again.
                 Err(error) if matches!(error.kind(), io::ErrorKind::NotFound | io::ErrorKind::WouldBlock) => {
                 }
                 opened => return opened,

@@ -1,5 +1,8 @@
-//! Passes files to the next first stage: the blobs of its release, so that nothing is downloaded again, the node's key
-//! with its description, so that the node keeps its identity, and its step in a rollout.
+//! Passes ("carries") files from the running system to the first stage of the next boot:
+//!
+//! - the blobs of the next version, so that nothing is downloaded again;
+//! - the node's key with its description, so that the node keeps its identity;
+//! - the machine's current step in a rollout.
 //!
 //! For kexec they are in a second archive appended to the first stage. The kernel unpacks it into `DIRECTORY`. A boot
 //! loader can put the kernel there too, with [`kernel_header`].
@@ -25,11 +28,11 @@ const KEY: &str = "node.key";
 pub(crate) const STEP: &str = "step.json";
 /// The description of the key, which lies beside it.
 pub(crate) const IDENTITY: &str = "identity.json";
-/// The files that go with the key: its description, and its voucher. A kexec makes no PXE request.
+/// The files that accompany the key: its description and its voucher. A kexec makes no PXE request, so it gets no new voucher.
 const BESIDE_KEY: [&str; 2] = [IDENTITY, model::identity::voucher::FILE];
-/// Takes the place of a key that was moved.
+/// An empty marker file that `take_key` leaves behind, to show that a key was carried.
 const TAKEN: &str = "taken";
-/// A retained initramfs is read only if it takes at most this part of the free memory.
+/// The initramfs that the kernel has retained is read only if it is at most the free memory divided by this.
 const RETAINED_PART: u64 = 4;
 
 /// What a kernel passes to the next one.
@@ -159,7 +162,7 @@ pub fn take_blobs(store: &Store, state: &Path, progress: &dyn Fn(u64, u64)) -> a
             has_first_stage |= name == FIRST_STAGE;
         }
     }
-    // A machine with too little memory must live to say so.
+    // Else recover the first stage from the initramfs. The size limit lets a machine with too little memory survive to report it.
     if !has_first_stage && let Some(initramfs) = initrd::retained(memory::available()? / RETAINED_PART)? {
         store.add_bytes(first_stage_in(&initramfs))?;
     }

@@ -24,7 +24,7 @@ const NODE_TIMEOUT: Duration = Duration::from_secs(2);
 const MAX_ANSWER: u64 = 1024;
 /// Seconds by which the clock must be behind the nodes. Their answers have whole seconds.
 const TOLERANCE: u64 = 5;
-/// The start of 2026, in seconds since 1970. A clock with an earlier time was reset, and counts only if all were.
+/// The start of 2026, in seconds since 1970. A clock with an earlier time was reset, and is ignored unless all clocks were.
 const EARLIEST: u64 = 1_767_225_600;
 
 /// Sets the clock from the first of the NTP `servers` that answers, else from nodes. Returns what has happened.
@@ -73,8 +73,9 @@ fn ask_nodes() -> Vec<u64> {
     })
 }
 
-/// Returns the median of all clocks, if the `own` one is behind it. Of two medians it takes the later, and it never goes
-/// back, because a clock that has lost its power is always behind.
+/// Returns the median of all clocks, if `own` is more than `TOLERANCE` behind it.
+///
+/// Chooses the later of two medians and never sets the clock back, because a clock that has lost power is always behind.
 fn later_time(own: u64, others: &[u64]) -> Option<u64> {
     let mut all = [others, &[own]].concat();
     if all.iter().any(|time| *time >= EARLIEST) {

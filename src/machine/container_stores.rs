@@ -3,8 +3,9 @@
 //! Runtimes mount overlays themselves, whose writable layer cannot be on an overlay. So their directories are bound to
 //! the filesystem that holds the root's own writable layer, and share its limit and its compression.
 //!
-//! The configuration writes a mount unit for each store. The first stage then makes both ends of the mount: systemd
-//! would give them wrong SELinux labels, if the policy let it make them at all.
+//! Here a *store* is such a directory, not the node's store of blobs. The configuration writes a mount unit for each one.
+//! The first stage then creates the source and the mount point: systemd would give them wrong SELinux labels, if the policy
+//! let it create them at all.
 
 use std::fs;
 use std::io;

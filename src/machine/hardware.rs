@@ -35,7 +35,7 @@ use serde_json::Value;
 
 use crate::disk::device;
 
-/// The firmware's texts that name the machine, the better one first.
+/// The DMI attributes with the machine's vendor and model, in order of preference.
 const VENDOR: [&str; 2] = ["sys_vendor", "board_vendor"];
 const MODEL: [&str; 2] = ["product_name", "board_name"];
 /// Longest text in characters. Real names are shorter than 100.
@@ -61,7 +61,7 @@ pub struct Hardware {
     pub firmware_date: String,
     /// `UEFI` or `BIOS`: how the firmware has started the machine.
     pub firmware_type: String,
-    /// `on`, `off`, or `setup mode` if the firmware has no keys; empty with a BIOS.
+    /// `on`, `through a shim`, `off`, or `setup mode` if the firmware has no keys; empty with a BIOS.
     pub secure_boot: String,
     /// The version of its TPM, `2.0` or `1.2`; empty if the kernel has found none.
     pub tpm: String,
@@ -302,7 +302,7 @@ fn processors(directory: &Path, firmware_name: &str) -> Processors {
             threads += 1;
         }
     }
-    // The first processor is enough, and the kernel measures the clock of each one that is read.
+    // Read only the first processor's entry: the kernel measures the clock frequency of each processor that is read.
     let info = linux::file_head::read("/proc/cpuinfo", 1024).unwrap_or_default();
     let info = String::from_utf8_lossy(&info);
     let model =

@@ -11,7 +11,7 @@ use fabric::http_client::{self, Connection, Error};
 use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::net::{TcpSocket, TcpStream};
 
-/// The privileged ports that are no services' and no BMC's, as the NFS client of Linux uses them.
+/// The privileged source ports that Linux's NFS client uses too. The range avoids the ports of services and BMCs.
 const PRIVILEGED: RangeInclusive<u16> = 665..=1023;
 
 /// A GET request. Sending it returns the body, or `None` for the status 404.
@@ -67,7 +67,7 @@ impl Get {
 pub async fn connect_as_root(source: Option<IpAddr>, address: SocketAddr) -> io::Result<TcpStream> {
     let any: IpAddr =
         if address.is_ipv4() { Ipv4Addr::UNSPECIFIED.into() } else { Ipv6Addr::UNSPECIFIED.into() };
-    // A peer may still remember a connection of this machine's previous boot from the same port.
+    // Choose a random port: a peer may still have a connection from the same port, left from this machine's previous boot.
     let mut ports = Vec::from_iter(PRIVILEGED);
     fastrand::shuffle(&mut ports);
     for port in ports {

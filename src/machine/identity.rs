@@ -1,8 +1,10 @@
 //! Gives a booting machine its node key, the same at each boot if it can.
 //!
-//! The first of these counts: the key that the last kernel [carried](crate::carry), that of a store on a disk, the
-//! TPM, a UEFI variable, a new key. A TPM that fails is reported and leads to a new key, not to the
-//! variable: any system that the firmware starts can read that. The [SSH host key](host_key) follows from the node key.
+//! The sources, in order of preference: the key that the last kernel [carried](crate::carry), the key in a store on a disk,
+//! the TPM, a UEFI variable, a new random key. If the TPM fails, that is reported and the key is random. The variable is no
+//! fallback, because any system that the firmware starts can read it. The [SSH host key](host_key) is derived from the node key.
+//!
+//! A key *from the list* is one that a member hands to a machine because the configuration lists that machine.
 //!
 //! | module | owns |
 //! |---|---|
@@ -36,7 +38,7 @@ use tpm::{Tpm, TpmError};
 
 /// The UUID that the machine's firmware reports.
 const UUID_FILE: &str = "/sys/class/dmi/id/product_uuid";
-/// Lies beside a key from the list, and has its hash. All members know such a key, so it never counts as a disk's own.
+/// A file beside a key from the list, with the key's hash. All members know such a key, so it never counts as `KeySource::Disk`.
 const LIST_MARK: &str = "node.listed";
 /// The context in which the node key is derived. A change would give every machine a new identity.
 const NODE_KEY: &str = "bootfabric 1 node key";
@@ -154,7 +156,7 @@ impl<D: Read + Write, F: FnOnce() -> Option<Result<Tpm<D>, TpmError>>> Sources<F
                 lasting.map_or_else(|| Ok(NodeKey::generate()), |secret| node_key(&secret, trust_root))?,
             );
         }
-        // Whatever this boot uses, the key of another boot may be a member.
+        // Hide both secrets even if this boot uses another key: a key derived from them in another boot may be a member.
         if let Some(Ok(tpm)) = &mut tpm {
             // A TPM that refuses this has refused the secret too.
             let _ = tpm.lock();

@@ -1,6 +1,8 @@
 //! The files through which PID 1, the agent and the reader share a root that is mounted before it is complete.
 //!
-//! They are in the directory `lazy` of the state directory. `node upgrade` replaces the agent but not the reader, so
+//! The *reader* is a separate process that serves the root as an NBD device, and fetches missing chunks from other nodes.
+//!
+//! The files are in the directory `lazy` of the state directory. `node upgrade` replaces the agent but not the reader, so
 //! their formats are an interface between versions.
 //!
 //! | file | written by | content |
@@ -53,7 +55,7 @@ pub struct Devices {
     pub loop_device: PathBuf,
 }
 
-/// A way to ask a node for chunks.
+/// A node from which the reader can fetch chunks.
 #[derive(Clone, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub struct Holder {
     /// The node's HTTP service.
@@ -69,7 +71,7 @@ pub struct Waiting {
     pub offset: u64,
 }
 
-/// The directory. It holds no file open.
+/// The path of the directory `lazy`, with access to its files. Keeps no file open.
 #[derive(Debug, Clone)]
 pub struct LazyFiles(PathBuf);
 

@@ -9,14 +9,14 @@ use std::path::Path;
 
 use cpio::{NewcBuilder, NewcReader};
 
-/// The directory of both files.
+/// The directory of Intel's and AMD's microcode files in the archive.
 pub const DIRECTORY: &str = "kernel/x86/microcode";
-/// The last one has a name whose length puts Intel's file at a multiple of 16 bytes, as the processor requires.
+/// The archive's directories. The last is padding: it puts Intel's file at a multiple of 16 bytes, as the processor requires.
 const DIRECTORIES: [&str; 4] = ["kernel", "kernel/x86", DIRECTORY, "kernel/x86/microcode/.for-alignment"];
 /// How a cpio archive begins.
 const MAGIC: &[u8] = b"070701";
 
-/// Makes the archive from the joined files of each maker. It is empty if both are.
+/// Makes the archive from the concatenated microcode files of each vendor. Returns no bytes if both inputs are empty.
 ///
 /// # Errors
 /// If one of them has 4 GiB.

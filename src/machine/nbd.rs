@@ -57,7 +57,7 @@ impl Nbd {
         let answer = send(MODULE, "connect an NBD device", CONNECT, attributes, 0)?;
         let index = find(&answer, INDEX).and_then(|index| index.first_chunk().copied());
         let device = Self(u32::from_ne_bytes(index.context("the kernel names no NBD device")?));
-        // If the timeout cannot be set, reads only continue later.
+        // A failure is harmless: the kernel then repeats reads after its default of 30 s.
         let _ = std::fs::write(format!("/sys/block/nbd{}/queue/io_timeout", device.0), REPEAT_AFTER);
         Ok(device)
     }

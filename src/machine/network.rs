@@ -13,6 +13,7 @@
 //!
 //! [`State`] records the current settings, including for a successor process. It does not survive a reboot.
 //! The node decides when something changes, and reverts the change if no other node answers afterwards.
+//! An *entry* is one interface under `network` in the configuration.
 
 pub(crate) mod ethtool;
 pub(crate) mod generic;
@@ -141,7 +142,7 @@ impl State {
         let ports = ports::among(&observed);
         let (mut next, mut mistakes) = resolve(wanted, &self.base, |nic| ports::find(&ports, nic));
         for (name, link) in &mut next {
-            // The boot NIC may be gone.
+            // Keep the recorded permanent address of the boot NIC, because that NIC may be absent.
             link.nic = self
                 .links
                 .get(name)
@@ -163,6 +164,7 @@ impl State {
     pub fn change(&mut self, mut next: Links) -> Result<Vec<String>, NetlinkError> {
         self.rename_nics(&next)?;
         for (name, link) in next.iter_mut().filter(|(_, link)| link.tuning != Tuning::default()) {
+            // Remember the NIC's values from before the first tuning, so that they can be restored.
             let known = self.links.get(name).map_or_default(|link| link.original.clone());
             let current = LinkIndex::of(name).and_then(|index| ethtool::current(index, &link.tuning));
             link.original = current.map_or(known.clone(), |current| current.overridden_by(&known));
@@ -175,7 +177,7 @@ impl State {
                 (Err(error), Step::Tune(name, _)) => {
                     refused.push(format!("network: {name}: {:#}", anyhow::Error::from(error)));
                     if let Some(link) = next.get_mut(name) {
-                        // A part may be set, and must be reverted with its entry.
+                        // The NIC may have accepted some values. Record them, so that they are reverted with the entry.
                         let set = LinkIndex::of(name).and_then(|index| ethtool::current(index, &link.tuning));
                         link.tuning = set.unwrap_or_default();
                     }
@@ -194,7 +196,7 @@ impl State {
     /// Gives the NICs the names that they have in `next`. They keep their settings.
     fn rename_nics(&mut self, next: &Links) -> Result<(), NetlinkError> {
         let observed = observe()?;
-        // The first stage's record does not know its NIC yet.
+        // A state that comes from the first stage lacks the permanent address of its NIC.
         observed.identify(&mut self.links);
         let (renames, _) = nics::misnamed(next, &observed);
         nics::rename_steps(&renames).iter().try_for_each(step::run)?;
@@ -213,7 +215,8 @@ impl State {
     pub fn rebase(&mut self, base: BootNetwork, configured: &BTreeSet<Route>) -> Result<(), NetlinkError> {
         let name = self.interface().to_owned();
         let next = base.replacing(&self.base, &self.links, &name, configured);
-        // Adding is repeatable, and removing what is gone succeeds.
+        // First restore the old address and routes, in case they were withdrawn. That is safe if they were not: adding is
+        // repeatable, and removing what is gone succeeds.
         let mut withdrawn = self.links.clone();
         if let Some(link) = withdrawn.get_mut(&name) {
             link.addresses.retain(|address| !self.base.addresses().contains(address));
@@ -290,7 +293,7 @@ fn separate_arp(links: &Links) {
     }
 }
 
-/// Returns the interfaces to their state after a boot of the kernel: NICs are down and have no address, and no others exist.
+/// Resets the network to that of a freshly booted kernel. NICs end up down and without addresses; other interfaces are deleted.
 ///
 /// `directory` has the [`State`], which knows the MTUs, rules and tuning to revert. Skips what the kernel refuses.
 pub fn reset(directory: &Path) {
@@ -302,7 +305,7 @@ pub fn reset(directory: &Path) {
         let Ok(link) = LinkIndex::of(&name) else { continue };
         // The loopback interface and the default tunnels cannot be deleted.
         if entry.path().join("device").exists() || netlink::delete(link).is_err() {
-            // That also removes its routes and IPv6 addresses.
+            // Setting the interface down also removes its routes and IPv6 addresses.
             ipv6::stop_keeping(&name);
             let _ = netlink::set_up(link, false);
             let _ = netlink::clear(&name);

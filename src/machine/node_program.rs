@@ -27,7 +27,7 @@ pub struct ProgramFiles {
     pub previous: PathBuf,
     /// The program that the node's service starts.
     service: PathBuf,
-    /// The hashes of the first two, each with its release.
+    /// The file with the hashes of `next` and `previous`, each with its release.
     record: PathBuf,
 }
 
@@ -44,7 +44,9 @@ impl ProgramFiles {
         }
     }
 
-    /// Unpacks the program of the release `next` from its `first_stage`, and keeps this one, of the release `running`.
+    /// Unpacks the program of the release `next` from its `first_stage`.
+    ///
+    /// Also saves a copy of the running program, whose release is `running`.
     ///
     /// # Errors
     /// If that program cannot take over in a rollout, or there is no room for the files.
@@ -88,7 +90,7 @@ impl ProgramFiles {
     /// # Errors
     /// If the service's program cannot be replaced.
     pub fn settle(&self) -> anyhow::Result<()> {
-        // A program that has crashed in its handover may have put itself there.
+        // A program that crashed during its handover may have installed itself as the service's program.
         if !is_running(&self.service) {
             let spare = [&self.next, &self.previous].into_iter().find(|path| is_running(path));
             let replace = || {

@@ -52,7 +52,7 @@ impl RootDir {
         self.label_open(&self.file(path)?, None)
     }
 
-    /// Labels an open file or directory. `name` is the one that it will be renamed to.
+    /// Labels an open file or directory. If it is about to be renamed, `name` is its new name, which decides the label.
     pub(super) fn label_open(&self, file: &File, name: Option<&Path>) -> io::Result<()> {
         let Some((root, contexts)) = self.policy() else { return Ok(()) };
         let mut path = root.path_of(file)?;
@@ -78,7 +78,7 @@ impl RootDir {
         Some((root, contexts.get_or_init(|| root.file_contexts()).as_ref()?))
     }
 
-    /// Returns the path that an open file has for the system in this root.
+    /// Returns the absolute path of an open file, with this root as `/`.
     fn path_of(&self, file: &impl AsRawFd) -> io::Result<PathBuf> {
         let top = fs::read_link(link(self.directory.as_raw_fd()))?;
         let path = fs::read_link(link(file.as_raw_fd()))?;

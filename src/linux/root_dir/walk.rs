@@ -55,7 +55,7 @@ impl Access {
 pub(super) fn is_shared(directory: &OwnedFd) -> io::Result<bool> {
     let stat = fstat(directory)?;
     let mode = Mode::from_bits_truncate(stat.st_mode);
-    // With a list, the bits of the group are the upper limit for all of its entries.
+    // With an ACL, the group bits are its mask: the upper limit for the users and groups that it names.
     let has_list = || matches!(xattr::get_deref(super::link(directory.as_raw_fd()), ACL), Ok(Some(_)));
     Ok(mode.contains(Mode::S_IWOTH) || mode.contains(Mode::S_IWGRP) && (stat.st_gid != 0 || has_list()))
 }

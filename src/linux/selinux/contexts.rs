@@ -67,9 +67,9 @@ impl From<FileType> for Class {
 /// The labels that a policy gives to paths.
 #[derive(Debug, Default)]
 pub struct FileContexts {
-    /// The strongest last.
+    /// Sorted by precedence: of two rules that match, the later ("stronger") one wins.
     rules: Vec<Rule>,
-    /// The numbers of the rules, by the directory that all their paths are in; `/` is the empty text.
+    /// Indexes into `rules`, by the directory that contains all paths that the rule can match. The key of `/` is empty.
     by_directory: HashMap<String, Vec<usize>>,
     /// Directories that are labelled like others: the administrator's list, then the distribution's.
     aliases: [Vec<(String, String)>; 2],
@@ -160,7 +160,7 @@ impl FileContexts {
     fn rule(&self, path: &str, class: Class) -> Option<usize> {
         let path = self.aliases.iter().fold(path.to_owned(), |path, aliases| replace(aliases, path));
         let mut best = None;
-        // Deeper directories have the stronger rules as a rule, which saves trying the weaker ones.
+        // Begin with the deepest directory. Its rules are usually the strongest, so most weaker ones need not be tried.
         for (end, _) in path.rmatch_indices('/') {
             let numbers = path.get(..end).and_then(|directory| self.by_directory.get(directory));
             let mut stronger = numbers.into_iter().flatten().rev().take_while(|number| Some(**number) > best);
@@ -204,12 +204,12 @@ impl Rule {
     }
 }
 
-/// The text that every match of an expression has.
+/// The literal text that every match of a regular expression contains.
 #[derive(Debug, Default, PartialEq, Eq)]
 struct FixedText {
     /// Every match begins with it.
     start: String,
-    /// The longest text after that.
+    /// The longest literal text after `start`.
     inner: String,
     /// Whether the expression has no operator, by the rule of libselinux.
     is_whole: bool,
@@ -241,7 +241,7 @@ impl FixedText {
                 ')' => depth = depth.saturating_sub(1),
                 '[' => skip_set(&mut letters),
                 '?' | '*' | '{' => {
-                    // The letter before may be missing.
+                    // The quantifier can make the character before it optional.
                     run.pop();
                     if letter == '{' {
                         letters.find(|letter| *letter == '}');

@@ -1,7 +1,7 @@
 //! Labels the files of a mounted root that have no label: those that were made while the kernel had no policy.
 //!
-//! The top directory gets its label last, so a root whose top has one needs no sweep. A squashfs that was made from a
-//! tar never has it. Nothing else may change the root meanwhile.
+//! The top directory is labelled last, so a root whose top has a label is skipped. The top of a squashfs that was made from
+//! a tar never has a label. Nothing else may change the root during the sweep.
 
 use std::os::unix::fs::MetadataExt;
 use std::path::Path;
@@ -12,7 +12,7 @@ use anyhow::Context;
 use super::{ATTRIBUTE, Class, FileContexts, explain, value};
 
 /// Labels what has no label in the root at `top`, without other filesystems that are mounted in it.
-/// Calls `turn` for each directory. Returns the number of new labels.
+/// Calls `turn` before each directory, so that the caller can do other work. Returns the number of new labels.
 ///
 /// # Errors
 /// If a file cannot be read or labelled.

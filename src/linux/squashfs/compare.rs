@@ -25,7 +25,7 @@ pub fn first_difference(one: &Excerpt, other: &Excerpt, path: &str) -> io::Resul
     Ok(None)
 }
 
-/// A squashfs, with the parts of each of its entries.
+/// A squashfs, and for each entry index the blocks (`Piece`) and the ranges in them (`Part`) that hold the file's content.
 struct Files<'a>(&'a Excerpt, HashMap<usize, Vec<(&'a Piece, &'a Part)>>);
 
 impl<'a> Files<'a> {

@@ -117,7 +117,7 @@ impl Excerpt {
             .collect()
     }
 
-    /// Returns the zstd level that it was made with; `None` for the default of `mksquashfs`.
+    /// Returns the zstd level of the squashfs; `None` for the default of `mksquashfs`.
     ///
     /// # Errors
     /// If reading fails.
@@ -190,7 +190,7 @@ impl Excerpt {
         Some((index, &self.tree.entries.get(index)?.node))
     }
 
-    /// Reads and decompresses a piece.
+    /// Reads and decompresses one block of content.
     pub(super) fn read(&self, piece: &Piece) -> io::Result<Vec<u8>> {
         let mut content = vec![0; piece.length as usize];
         self.file.read_exact_at(&mut content, piece.start)?;
@@ -205,7 +205,7 @@ impl Excerpt {
         self.tree.entries.get((*self.names.get(name)?)?)
     }
 
-    /// Returns the name that `path` leads to. Adds all names on the `way` there, parents first.
+    /// Resolves the symbolic links in `path`. Appends each name that it visits to `way`, parents first.
     fn resolve(&self, path: &Path, way: &mut Vec<PathBuf>) -> Option<PathBuf> {
         let mut waiting: Vec<Component<'_>> = path.components().rev().collect();
         let mut found = PathBuf::new();

@@ -1,4 +1,4 @@
-//! Finds the holes of files.
+//! Finds the pages of zeros in a file's content, which can stay holes in a sparse file.
 
 /// Smallest hole: a page of memory.
 pub(super) const PAGE: usize = 4096;

@@ -70,6 +70,7 @@ impl Inode {
         let modified = at.u32()?;
         at.skip(4)?;
         let mut attributes = NOTHING;
+        // `number` is the inode type. Types 1 to 7 are basic; 8 to 14 are their extended forms, which have an xattr index.
         let kind = match number {
             1 => {
                 let block = at.u32()?;

@@ -130,7 +130,7 @@ impl<'a> Tables<'a> {
 #[derive(Debug, Default)]
 pub(super) struct Metadata {
     bytes: Vec<u8>,
-    /// The beginning of each block, by its stored offset.
+    /// Maps the offset of each block in the stored table to its offset in `bytes`.
     blocks: HashMap<u64, usize>,
 }
 

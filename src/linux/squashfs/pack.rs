@@ -155,7 +155,7 @@ impl Packer {
         })
     }
 
-    /// Adds a file. Directories above it are added for root if they are missing, and can be added properly later.
+    /// Adds a file. Missing parent directories are created with root as their owner, and can be added properly later.
     ///
     /// # Errors
     /// [`PackError`]; the squashfs is then useless.
@@ -164,7 +164,7 @@ impl Packer {
         self.add_node(entry).map_err(|why| PackError::Refused { path: entry.path.to_vec(), why })
     }
 
-    /// Adds `path` as a further name of the file `target`.
+    /// Adds `path` as a hard link to the file `target`.
     ///
     /// # Errors
     /// As [`Packer::add`].

@@ -1,4 +1,6 @@
-//! Reads all names of a squashfs, and all blocks of content, sorted by offset.
+//! Reads the tables of a squashfs into a list of its files, and a list of its blocks of content, sorted by offset.
+//!
+//! A *piece* is one stored block. A *part* is the range of a piece that belongs to one file.
 
 use std::collections::{HashMap, HashSet};
 use std::ffi::OsStr;
@@ -188,7 +190,7 @@ impl Tree {
         })
     }
 
-    /// Returns the bytes of all holes, which take no room when it is unpacked.
+    /// Returns the bytes of all holes, which take no space in the unpacked tree.
     pub fn holes(&self) -> u64 {
         let mut sizes: u64 = 0;
         for entry in &self.entries {
@@ -222,7 +224,9 @@ struct Reader {
     tree: Tree,
     /// Location and length of the entries of each directory.
     listings: Vec<(u32, u16, u32)>,
+    /// The inodes of the directories read so far. A second reference to one is an error.
     directories: HashSet<Reference>,
+    /// The index in `Tree::entries` of each other inode read so far. A second reference to one is a hard link.
     files: HashMap<Reference, usize>,
     /// Pieces by offset and stored length.
     pieces: HashMap<(u64, u32), usize>,

@@ -1,5 +1,6 @@
 //! Unpacks a squashfs while its bytes arrive.
 //!
+//! A *piece* is one stored block of content. A *portion* is the unit of work of a thread, usually a few adjacent pieces.
 //! Pieces are written in the order in which they arrive, on all processors. A file gets its owner, mode, attributes and
 //! time with its last piece, a directory after its contents. After an error the caller removes the unfinished tree.
 //!

@@ -8,7 +8,7 @@ use super::{NONE, SquashfsError, Superblock};
 
 /// The prefixes of names, by their numbers.
 pub(super) const CLASSES: [&str; 3] = ["user.", "trusted.", "security."];
-/// Bytes of an entry of the table of ids.
+/// Bytes of an entry of the xattr id table, which locates each set of attributes.
 const ENTRY: u64 = 16;
 /// Marks a value that is stored elsewhere because several files have it.
 const ELSEWHERE: u16 = 0x100;

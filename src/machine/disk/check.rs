@@ -1,4 +1,4 @@
-//! Decides whether an image may be installed on a disk.
+//! Decides whether an image may be installed on a disk, and finds an installation that is already there.
 
 use std::fs::File;
 use std::io;
@@ -92,7 +92,7 @@ fn uuid_on(disk: &Disk, table: &Table, name: &str) -> anyhow::Result<Option<Stri
     Ok(found.with_context(cannot_read(&disk.path))?.map(|ext| ext.uuid))
 }
 
-/// Returns the ext filesystem in `place`, unless that has become a member of a RAID.
+/// Returns the ext filesystem in the byte range `place`, unless the range has become a RAID member.
 pub(super) fn ext_on(disk: &File, place: Extent) -> io::Result<Option<Ext>> {
     let ext = probe::parse_ext(&probe::read(disk, place.start, 4096)?);
     Ok(if ext.is_some() && probe::container(disk, place)?.is_none() { ext } else { None })

@@ -117,6 +117,7 @@ pub fn present() -> String {
     listed(&disks())
 }
 
+/// Lists device files for a message, each with its serial number or else its PCI address.
 fn listed(nodes: &[PathBuf]) -> String {
     let describe = |node: &PathBuf| {
         let sys = Path::new(CLASS).join(node.file_name().unwrap_or_default());
@@ -166,7 +167,7 @@ pub(super) fn ways(sys: &Path) -> Vec<PathBuf> {
     entries.filter(is_controller).flat_map(fs::canonicalize).collect()
 }
 
-/// Returns the PCI addresses on the ways to a disk, such as `0000:00:1f.2`. The last is that of a controller.
+/// Returns the PCI addresses in the sysfs paths of a disk, such as `0000:00:1f.2`. The last is that of a controller.
 pub(crate) fn addresses(sys: &Path) -> Vec<String> {
     let is_address = |part: &&str| {
         matches!(part.split([':', '.']).map(str::len).collect::<Vec<_>>()[..], [4 | 5, 2, 2, 1])

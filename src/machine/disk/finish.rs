@@ -61,6 +61,7 @@ impl Finish<'_> {
             file.write_all_at(&bytes, at).with_context(cannot_write(disk))?;
         }
         file.sync_all().with_context(cannot_write(disk))?;
+        // Erase the marker of an installation in progress, which `prepare` wrote.
         file.write_all_at(&vec![0; MARK.len()], MARK_AT).with_context(cannot_write(disk))?;
         file.sync_all().with_context(cannot_write(disk))?;
         ensure!(
@@ -90,7 +91,7 @@ impl Finish<'_> {
         Ok(fat::make(disk, prepared.layout.efi, prepared.block, files)?)
     }
 
-    /// Returns what later versions need to know; `None` if the image belongs to no fabric.
+    /// Returns the fabric and the operator's kernel arguments, for later upgrades. `None` if the image belongs to no fabric.
     fn label(&self) -> Option<Label> {
         let object = fs::read(self.store.join("objects").join(&self.image.release)).ok()?;
         let signed = SignedRelease::decode(&object).ok()?;

@@ -1,7 +1,7 @@
 //! Encodes and decodes GUID partition tables (UEFI specification 2.10, section 5.3).
 //!
-//! Pure: [`super::finish`] writes the pieces, in the order that makes power cuts harmless. That order is why no crate
-//! is used: they write by themselves.
+//! Does no I/O: [`super::finish`] writes the pieces, in an order that makes power cuts harmless. The existing GPT crates
+//! are not used because they write to the disk themselves, in their own order.
 
 use std::io;
 
@@ -115,6 +115,7 @@ impl Table {
         bytes
     }
 
+    /// Encodes a header. `own`, `other`, `table`, `last`: the LBAs of this header, its copy, its entries and the last block.
     fn header(&self, own: u64, other: u64, table: u64, last: u64, block: u64, entries: &[u8]) -> Vec<u8> {
         let mut bytes = Vec::with_capacity(HEADER);
         bytes.extend(SIGNATURE);

@@ -84,7 +84,7 @@ pub(super) struct Pair {
 }
 
 impl Extent {
-    /// Shortens it by `length`, and returns that part.
+    /// Cuts `length` bytes off the end of the range, and returns the part that was cut off.
     fn cut_end(&mut self, length: u64) -> Option<Self> {
         self.length = self.length.checked_sub(length)?;
         Some(Self { start: self.start + self.length, length })

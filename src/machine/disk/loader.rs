@@ -105,7 +105,7 @@ pub(super) struct Entry<'a> {
 }
 
 impl<'a> Entry<'a> {
-    /// Returns GRUB's configuration for it, with its files on `device`: boots after one second unless a key is pressed.
+    /// Returns the `grub.cfg` for this entry, whose files are on `device`. It boots after one second unless a key is pressed.
     pub(super) fn menu(&self, device: &str) -> String {
         format!(
             "set timeout=1\nmenuentry {} {{\n  linux {device}/boot/vmlinuz {}\n  initrd {device}/boot/initrd\n}}\n",

@@ -92,9 +92,9 @@ pub(super) fn add(disk: &File, number: c_int, place: Extent) -> io::Result<()> {
     change(disk, ADD, number, place)
 }
 
-/// Removes all partitions of `disks`, each with its open file, from the kernel's list, or none.
+/// Removes all partitions of `disks` (device path, open device) from the kernel's list. Restores them if one removal fails.
 ///
-/// Fails if any program has one open, even without a claim, as a virtual machine has.
+/// Fails if any program has a partition open, even without `O_EXCL`, as a virtual machine does.
 pub(super) fn remove_all<'a>(disks: impl IntoIterator<Item = (&'a Path, &'a File)>) -> anyhow::Result<()> {
     let mut removed: Vec<(&File, KernelPartition)> = Vec::new();
     for (path, file) in disks {

@@ -1,7 +1,7 @@
 //! The first half of an installation: checks and marks the disk, and makes its filesystems.
 //!
-//! Until [`super::finish`] is done the disk has a mark and no block 0: it does not boot, and may be prepared again
-//! without permission to erase it.
+//! The *mark* is a fixed text before the first partition that means "installation in progress". Until [`super::finish`] is
+//! done, the disk has the mark and block 0 is zeroed: it does not boot, and may be prepared again without permission to erase it.
 
 use std::fs::{File, OpenOptions};
 use std::io;
@@ -56,7 +56,7 @@ impl Prepared {
         self.ids.root.as_deref()
     }
 
-    /// Makes the firmware with these `variables` start the finished installation.
+    /// Adds a UEFI boot entry for the finished installation to the firmware's `variables`.
     ///
     /// # Errors
     /// If the disk has no installation, or the firmware refuses the entry.
@@ -191,7 +191,7 @@ fn earlier_store(disk: &File, table: &Table, needs: Needs) -> Option<(Layout, St
 fn begin(disk: &Disk, keep_table: bool) -> io::Result<()> {
     let Disk { file, size, block, .. } = disk;
     if !keep_table {
-        // Beside the mark, a signature here would count as somebody's new data.
+        // Clear old signatures first. On a marked disk, a signature here would count as data that another program wrote since.
         clear(file, MARK_AT + MARK.len() as u64..HEAD)?;
         clear(file, size - TAIL..*size)?;
         file.sync_all()?;

@@ -1,6 +1,7 @@
 //! Recognises what a disk or partition holds, without mounting it.
 //!
-//! Owns what "empty" means. Everything that is not zero counts as data.
+//! Defines what "empty" means: everything that is not zero counts as data. The *mark* is a fixed text that an installation
+//! writes first and erases last, so that an interrupted one can be recognised.
 
 use std::fs::File;
 use std::io::{self, Seek, SeekFrom};
@@ -18,7 +19,7 @@ use super::signature::{self, Confidence, Ends};
 pub(super) const ENDS: u64 = 1 << 20;
 /// Bytes at the end of a disk that must be zero for it to be empty. At the start, [`signature::HEAD`] must be.
 const EMPTY_TAIL: u64 = 4 << 20;
-/// The largest unit of the kernel's cache. It drops only whole ones.
+/// The largest unit (folio) of the kernel's page cache. The kernel drops only whole folios.
 const FOLIO: u64 = 2 << 20;
 /// Number of samples between the ends, evenly spaced.
 const SAMPLES: u64 = 64;
@@ -55,7 +56,7 @@ pub(super) fn content(disk: &File, size: u64, block: u64) -> io::Result<Content>
         return Ok(Content::Installed(table));
     }
     let found = ends.signatures();
-    // The mark vouches for the table. An installation writes no other signature.
+    // On a marked disk the partition table is ours. An installation writes no other signature, so any other one is foreign.
     let beyond_table = found.iter().find(|signature| signature.at >= ENDS / 2);
     if is_marked(disk, size, block)? {
         return Ok(

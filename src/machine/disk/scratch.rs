@@ -1,5 +1,8 @@
 //! Sets up scratch filesystems and swap on the machine's own disks: the entries of `scratch` in the configuration.
 //!
+//! An *erase code* is a hash of a disk's content; the operator lists it in `erase` to allow erasing that content. To *cover*
+//! a directory is to make it read-only until its disk is mounted. An *attempt* is one run over all entries.
+//!
 //! | part | owns |
 //! |---|---|
 //! | `survey` | the disks of this machine, and what uses them; writes nothing |
@@ -65,7 +68,7 @@ type Record = BTreeMap<String, Active>;
 /// An entry that is set up.
 #[derive(Debug, Clone, Serialize, Deserialize)]
 struct Active {
-    /// The entry as it was then.
+    /// The configured entry at the time when it was set up.
     volume: Volume,
     device: PathBuf,
     /// What was left untouched, with the remedy.
@@ -78,7 +81,7 @@ struct Active {
 }
 
 impl Active {
-    /// Whether the next boot would set up something else.
+    /// Whether the next boot would set up something else. `now` is the entry in the current configuration.
     fn is_outdated(&self, now: Option<&Volume>) -> bool {
         now.is_none_or(|now| {
             now.erase.iter().any(|code| self.codes.contains(code))
@@ -134,7 +137,7 @@ pub fn set_up(is_unit: bool) -> anyhow::Result<Outcome> {
     }
     let is_early = is_unit && needs::is_initializing();
     if is_early {
-        // Before anything can fail or hang.
+        // Do this first, before a later step can fail or hang.
         cover_directories(state)?;
     }
     if !state.join(RECORD).exists() {
@@ -168,7 +171,7 @@ fn cover_directories(state: &Path) -> anyhow::Result<()> {
     Ok(())
 }
 
-/// Makes an attempt in a process of its own, which continues if this is cancelled. Fails with all that is wrong.
+/// Runs an attempt in a child process, which continues if this future is cancelled. The error lists all problems.
 pub(crate) async fn attempt() -> Result<(), String> {
     let mut command = tokio::process::Command::new("/proc/self/exe");
     command.arg0("bootfabric").arg("scratch-up").stdin(std::process::Stdio::null());
@@ -315,7 +318,7 @@ impl Attempt<'_> {
         }
     }
 
-    /// Whether a recorded note offers the code of a disk that something has begun to use since.
+    /// Whether a recorded note suggests the erase code of a disk that has since come into use.
     fn is_about_busy_disk(&self, note: &str) -> bool {
         let disk = (self.disks)().into_iter().find(|disk| decide::is_offer(note, disk));
         disk.is_some_and(|mut disk| {
@@ -332,7 +335,7 @@ impl Attempt<'_> {
         }
     }
 
-    /// Writes `keep` to the disks of entries that were made without it. Returns what has failed.
+    /// Sets `keep` in the disk labels of entries that got `keep = true` after they were formatted. Returns the failures.
     fn mark_kept(&self) -> anyhow::Result<Vec<String>> {
         let mut entries: Entries = load(&self.state.join(ENTRIES))?.unwrap_or_default();
         entries.retain(|_, entry| entry.keep);

@@ -83,7 +83,7 @@ pub(super) struct Signature {
     pub(super) confidence: Confidence,
 }
 
-/// How much a signature says in a place where the content of a file could be.
+/// How reliable a signature is if it lies where the content of a file could be.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Confidence {
     /// Too little for libblkid: two bytes, or only a part of what it checks.
@@ -179,7 +179,7 @@ impl Ends {
 }
 
 impl Signature {
-    /// Whether no file can have caused it, in a filesystem that has only its own structures before `files`.
+    /// Whether the signature cannot be the content of a file. `files` is the offset at which file data can begin.
     pub(super) fn is_certain(&self, files: u64) -> bool {
         match self.confidence {
             // The first block has numbers that can look like a signature of two bytes.

@@ -224,7 +224,7 @@ impl Slots {
         Ok(new)
     }
 
-    /// Writes a version into the slot that is not chosen, unless the disk has it. It does not start yet.
+    /// Writes a version into the spare slot, unless the disk already has it. The chosen slot remains the one that boots.
     ///
     /// # Errors
     /// [`Unfit`], or if the disk cannot be written to. The chosen version still starts.
@@ -340,7 +340,7 @@ impl Slots {
         self.layout.root.into_iter().chain(self.layout.pair.and_then(|pair| pair.root))
     }
 
-    /// Returns the position of the root of a complete slot: of the one that its menu names, else of the slot's own.
+    /// Returns which root (0 or 1) a complete slot boots: the one in its GRUB menu, else its own.
     fn root_number(&self, slot: Slot) -> anyhow::Result<usize> {
         let boot = self.boot_place(slot)?;
         let menu = read(&self.disk, boot, loader::CONFIG, |text| Some(text.to_owned())).unwrap_or_default();

@@ -28,7 +28,7 @@ const SIGNED_HEADS: &str = "signed-heads";
 /// Makes a store at `to` with `release` and its `blobs` from the one at `from`.
 pub(super) fn snapshot(from: &Path, to: &Path, release: &str, blobs: &[String]) -> anyhow::Result<()> {
     let indexes: Vec<String> = blobs.iter().filter_map(|blob| index_blob(from, blob)).collect();
-    // Two loaders can be one blob. A copy onto its link would empty it in the store.
+    // Remove duplicates, as two loaders can be the same blob. A second `link` would copy the file onto itself and empty it.
     let all: BTreeSet<&String> = blobs.iter().chain(&indexes).collect();
     for name in BY_BLOB {
         make(&to.join(name))?;

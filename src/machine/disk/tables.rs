@@ -75,7 +75,7 @@ fn mbr(disk: &File, size: u64, block: u64) -> io::Result<Vec<Extent>> {
             let bytes = |at| u64::from(u32_at(record, at).unwrap_or(0)) * block;
             match record.get(4) {
                 Some(&PROTECTIVE) => {}
-                // A link counts from the outermost extended partition, a partition from its own table.
+                // A link to the next table is relative to the outermost extended partition; a partition, to its own table.
                 Some(kind) if EXTENDED.contains(kind) => {
                     tables.push(outer.unwrap_or(0) + bytes(8));
                     extended.get_or_insert(bytes(8));

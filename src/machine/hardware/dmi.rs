@@ -1,4 +1,4 @@
-//! Reads the firmware's texts in `/sys/class/dmi/id`, without the fillers that vendors leave in them.
+//! Reads the DMI strings in `/sys/class/dmi/id`. Skips *fillers*: placeholders such as "To be filled by O.E.M.".
 
 use std::path::Path;
 
@@ -27,7 +27,7 @@ pub(super) fn first(directory: &Path, names: &[&str]) -> String {
 
 /// Returns the serial number of the system, or else that of its mainboard.
 ///
-/// Vendors also fill these fields by counting, or by repeating one character. A version may look like that.
+/// Also skips placeholders such as `0123456789` or `XXXXXXXX`. `first` does not, because a real version may look like that.
 pub(super) fn serial(directory: &Path) -> String {
     let is_real = |serial: &String| {
         let plain = plain(serial);

@@ -1,7 +1,7 @@
 //! Learns from LLDP (IEEE 802.1AB) which switch port each cable leads to. Sends nothing.
 //!
 //! Each port has a packet socket that only LLDP frames reach. Nothing waits on these sockets, so a frame wakes no
-//! process: the kernel queues it until somebody wants the ports.
+//! process: the kernel queues it until the next call of `Listener::ports`.
 
 #[doc(hidden)]
 pub mod fuzz;

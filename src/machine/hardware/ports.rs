@@ -10,7 +10,7 @@ use nix::sys::socket::LinkAddr;
 use super::{Port, entries, file_name, text};
 use crate::disk::device::addresses;
 
-/// Lists the ports of Ethernet cards. If there is no card, as in a container, the interface `boot` stands for one.
+/// Lists the ports of Ethernet NICs. If there is no NIC, as in a container, lists the boot interface `boot` instead.
 pub(super) fn ethernet(boot: &str) -> Vec<(LinkAddr, Port)> {
     let mut cards = Vec::new();
     let mut stand_in = Vec::new();
@@ -27,7 +27,7 @@ pub(super) fn ethernet(boot: &str) -> Vec<(LinkAddr, Port)> {
         let sys = Path::new("/sys/class/net").join(&interface.interface_name);
         let mac = link.addr().map_or_default(|mac| Mac(mac).to_string());
         let mut port = Port { name: interface.interface_name, mac, state: state.into(), ..Port::default() };
-        // `/sys` shows the interfaces of the namespace in which it was mounted.
+        // Compare the MAC address, because `/sys` shows the network namespace in which it was mounted, which may be another.
         if text(&sys, "address") == port.mac && sys.join("device").exists() {
             if sys.join("device/physfn").exists() {
                 continue;

@@ -18,7 +18,7 @@ const TIMEOUT: Duration = Duration::from_secs(4);
 /// Longest response (bytes): a sealed key has about 2 kB.
 const MAX_RESPONSE: u64 = 16 << 10;
 
-/// Claims the key of a listed machine. Returns the first valid answer of `peers`.
+/// Requests the node key that members hand out to this listed machine. Returns the first valid answer of `peers`.
 pub fn claim(
     peers: &[SocketAddr],
     trust_root: TrustRoot,
@@ -32,7 +32,7 @@ pub fn claim(
     })
 }
 
-/// Asks a waiting machine about its key; `None` if it does not answer.
+/// Asks a machine that waits for admission to describe its key; `None` if it does not answer.
 pub fn identity_of(machine: SocketAddr) -> Option<Identity> {
     get(machine, &format!("{ROUTE}{IDENTITY_ROUTE}")).ok().map(Identity::sanitized)
 }

@@ -1,6 +1,6 @@
 //! Gives an interface the machine's IPv6 address in the fabric.
 //!
-//! The kernel does not test that address for duplicates: DHCP has chosen it, and no socket could bind it meanwhile.
+//! Duplicate address detection is skipped: DHCP has chosen the address, and no socket could bind it during the detection.
 
 use std::net::Ipv6Addr;
 

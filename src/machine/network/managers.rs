@@ -78,7 +78,7 @@ fn files(links: &Links) -> BTreeMap<String, String> {
     files
 }
 
-/// Returns NetworkManager's profile for a NIC with DHCP (nm-settings-keyfile(5)). Servers create none by themselves.
+/// Returns NetworkManager's profile for a NIC with DHCP (nm-settings-keyfile(5)). On servers it creates no default profile.
 fn profile(name: &str, link: &Link) -> String {
     let kind = if super::ports::is_infiniband(name) { "infiniband" } else { "ethernet" };
     // A profile that the image has for this NIC takes precedence.
@@ -96,7 +96,7 @@ fn profile(name: &str, link: &Link) -> String {
     text
 }
 
-/// Writes these files below `run`, the machine's `/run`, and deletes older ones. Safe to repeat.
+/// Writes the managers' files for `links` below `run`, the machine's `/run`, and deletes outdated ones. Safe to repeat.
 pub fn write(run: &Path, links: &Links) -> io::Result<()> {
     let files = files(links);
     for directory in DIRECTORIES {

@@ -20,7 +20,7 @@ const FRA_SRC: u16 = 2;
 const FRA_TABLE: u16 = 15;
 /// The bytes at the end of an InfiniBand address that identify the port. The others change with the mode and the subnet.
 const GUID: usize = 8;
-/// How often the kernel is asked. It may leave out an interface while another program adds one, and says so.
+/// Attempts to read the network. The kernel reports a dump as interrupted if another program adds an interface meanwhile.
 const ATTEMPTS: u32 = 10;
 
 /// Returns the network of this machine.

@@ -41,8 +41,9 @@ pub(super) fn among(observed: &Observed) -> Vec<Port> {
     ports
 }
 
-/// Whether a port with this `phys_port_name` stands for a function of its NIC, like `pf0vf1` or `c1pf0sf2`. It has the
-/// NIC's PCI address (the kernel's `networking/representors.rst`).
+/// Whether this `phys_port_name` is that of a representor, like `pf0vf1` or `c1pf0sf2`.
+///
+/// A representor stands for a function of its NIC, and has the NIC's PCI address (the kernel's `networking/representors.rst`).
 fn is_representor(name: &str) -> bool {
     name.trim_start_matches(|c: char| c == 'c' || c.is_ascii_digit()).starts_with("pf")
 }

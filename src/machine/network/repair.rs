@@ -23,7 +23,7 @@ pub struct Repaired {
     pub problems: Vec<String>,
     /// All NICs, also those that no entry names.
     pub nics: Vec<Port>,
-    /// Whether a step has failed or was left out. No notification tells when that is over.
+    /// Whether a step has failed or was skipped. No notification from the kernel shows when it can succeed.
     pub is_pending: bool,
     /// How many interfaces the machine has, also those of other programs.
     pub interfaces: usize,
@@ -32,7 +32,7 @@ pub struct Repaired {
 impl State {
     /// Compares the network with the kernel, and restores what is missing. A NIC whose name is taken keeps its new one.
     ///
-    /// While the lease `is_withdrawn`, its address and the routes that need it stay away.
+    /// While the lease `is_withdrawn`, its address and the IPv4 routes of its interface are not restored.
     ///
     /// # Errors
     /// If the kernel's network cannot be read.

@@ -1,4 +1,6 @@
-//! Asks the kernel whether a node can serve, and restores its own addresses. `config::network::serving` decides.
+//! Checks whether the kernel's network lets a node serve machines, and restores the addresses that the node has added.
+//!
+//! `config::network::serving` makes the decisions; this module does the I/O.
 
 use std::net::IpAddr;
 use std::time::Duration;
@@ -79,7 +81,9 @@ pub fn add_address(interface: &str, address: IpNet) -> Result<(), NetlinkError> 
     netlink::add_address(LinkIndex::of(interface)?, address)
 }
 
-/// Removes an address from an interface, and keeps the others of its subnet. Both may be gone already.
+/// Removes an address from an interface, and keeps the other addresses of its subnet.
+///
+/// Succeeds if the address or the interface is already gone.
 ///
 /// # Errors
 /// If the kernel refuses.

@@ -13,10 +13,10 @@ use super::workers::{Block, Ticket, Workers};
 use super::{BLOCK, Packed};
 use crate::squashfs::inode::PLAIN;
 
-/// Most bytes that wait for the workers: some for each, and more so that small files can pass a slow block.
+/// Limit of the queued bytes: an amount for each worker, plus a reserve so that small files can pass a slow block.
 const WAITING_PER_WORKER: usize = 4 * BLOCK;
 const WAITING_BEYOND: usize = 32 * BLOCK;
-/// Most steps that wait. Each takes memory, however small its block is.
+/// Maximum number of queued steps. Each takes memory, however small its block is.
 const MAX_STEPS: usize = 4096;
 
 /// The location of a file's content.
@@ -62,7 +62,7 @@ pub(super) struct Content {
     steps: VecDeque<Step>,
     /// Bytes of the blocks in `steps`.
     waiting: usize,
-    /// The hashes of the blocks that the workers have got. It stays empty if the output cannot be read.
+    /// The hashes of the blocks that were sent to the workers. The set stays empty if the output file is write-only.
     submitted: HashSet<blake3::Hash>,
     is_readable: bool,
     out: Output,
@@ -92,7 +92,7 @@ impl Content {
         self.count - 1
     }
 
-    /// Appends the first of `bytes` to the current file, and returns their number.
+    /// Appends as many `bytes` to the current file as fit into its current block, and returns their number.
     pub(super) fn append(&mut self, bytes: &[u8]) -> io::Result<usize> {
         if !self.is_open {
             return Err(io::Error::other("only a regular file has content"));
@@ -135,7 +135,7 @@ impl Content {
         self.queue(step)
     }
 
-    /// Gives the present block to the workers, unless they have got an equal one.
+    /// Sends the current block to the workers, unless an equal block was sent before.
     fn compress(&mut self) -> io::Result<Step> {
         let length = self.block.len();
         let hash = blake3::hash(&self.block);
@@ -194,9 +194,9 @@ struct Output {
     files: Vec<Extent>,
     /// The file being written.
     current: Extent,
-    /// Hashes the hashes of its blocks.
+    /// Computes the hash of `current` from the hashes of its blocks.
     hasher: blake3::Hasher,
-    /// The start of each different content, by that hash.
+    /// The offset of the first block of each distinct file, by the file's hash.
     known: HashMap<blake3::Hash, u64>,
     /// The blocks by the hashes of their content.
     places: HashMap<blake3::Hash, BlockLocation>,
@@ -246,7 +246,7 @@ impl Output {
         Ok(())
     }
 
-    /// A hole is not hashed: files with the same blocks can share them, wherever their holes are.
+    /// Adds a hole to the current file. Holes are not hashed: files with equal blocks share them, wherever their holes are.
     fn hole(&mut self, length: u64) {
         self.current.size += length;
         self.current.holes += length;
@@ -256,6 +256,7 @@ impl Output {
     fn end_file(&mut self) -> io::Result<()> {
         let mut file = std::mem::take(&mut self.current);
         let first = *self.known.entry(self.hasher.finalize()).or_insert(file.start);
+        // The file is a duplicate: seek back, so that the next file overwrites its blocks.
         if first != file.start {
             self.end = self.file.seek(SeekFrom::Start(file.start))?;
             file.start = first;

@@ -17,7 +17,7 @@ use super::workers::thread_count;
 use crate::squashfs::tree::Piece;
 use crate::squashfs::{SquashfsError, Tree};
 
-/// Returns the last bytes of a squashfs, which name all that decides how a block is compressed. Readers ignore them.
+/// Returns the trailer of a squashfs: the zstd version and level, which determine the compressed bytes. Readers ignore it.
 pub(super) fn label(level: i32) -> String {
     format!("bootfabric blocks: zstd {}, level {level}\n", zstd::zstd_safe::version_string())
 }

@@ -67,8 +67,9 @@ struct Name<'a> {
 struct Listing {
     start: Reference,
     length: u32,
-    /// The first header in each further block, so that the kernel need not read all blocks to find a name.
+    /// The directory index: the first header in each further block, so that the kernel need not read all blocks to find a name.
     index: Record,
+    /// The number of entries in `index`.
     indexed: u16,
 }
 
@@ -180,7 +181,7 @@ impl<'a> Writer<'a> {
         let is_extended = is_large || node.links > 1 || content.holes > 0 || node.attributes != NOTHING;
         let mut rest = Record::default();
         if is_extended {
-            // Some archivers take a file without any disk blocks for one whose content is in its inode.
+            // Never report the whole file as a hole: some archivers assume that a file without disk blocks has inline data.
             let holes = content.holes.min(content.size.saturating_sub(1));
             rest = rest.u64(content.start).u64(content.size).u64(holes).u32(node.links);
             rest = rest.u32(NOTHING).u32(0).u32(node.attributes);

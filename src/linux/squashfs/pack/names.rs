@@ -29,7 +29,7 @@ pub(super) struct Node {
     pub(super) body: Body,
 }
 
-/// What only one kind of file has.
+/// The data that is specific to the file type.
 #[derive(Debug)]
 pub(super) enum Body {
     Directory(Children),

@@ -15,7 +15,7 @@ use super::earlier::Earlier;
 
 /// Maximum number of threads. Each needs about 4 MB.
 const MAX_THREADS: usize = 64;
-/// The level that finds out whether a block is worth a higher one. It adds 4 % to the time of level 15.
+/// A fast level that is tried first. A block that it cannot shrink is stored uncompressed. It adds 4 % to the time of level 15.
 const TRIAL_LEVEL: i32 = 3;
 
 /// A block that is ready to be written.
@@ -56,7 +56,7 @@ pub(super) fn thread_count() -> usize {
 }
 
 impl Workers {
-    /// Starts them with a queue for `most` jobs.
+    /// Starts the threads with a queue for `most` jobs.
     pub(super) fn start(level: i32, earlier: Option<Earlier>, most: usize) -> io::Result<Self> {
         let (jobs, queue) = sync_channel(most);
         let queue = Arc::new(Mutex::new(queue));
@@ -99,7 +99,7 @@ fn stopped() -> io::Error {
 
 struct Worker {
     compressor: Compressor<'static>,
-    /// `None` if the compressor is as fast.
+    /// Compresses at `TRIAL_LEVEL`. `None` if the level of `compressor` is no higher.
     trial: Option<Compressor<'static>>,
     earlier: Option<Arc<Earlier>>,
 }

@@ -1,5 +1,7 @@
 //! Computes the erase code of a disk with data: a hash of the places that change when somebody uses it.
 //!
+//! An operator lists the code in `erase` to allow erasing the disk with exactly this content.
+//!
 //! Configurations hold codes, so what is hashed must stay the same. The *short* code covers the first 3 MiB and the last
 //! 512 KiB. It is the disk's code if every partition begins there, and every signature is there. Otherwise the code also
 //! covers both ends of every partition, and the short one, which release 0.1.4 shows for any disk, allows nothing.
@@ -22,7 +24,7 @@ const SHORT_TAIL: u64 = ENDS / 2;
 /// The permission to erase a disk.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) struct Code {
-    /// The word for `erase`.
+    /// The code that `erase` must list.
     pub(super) valid: String,
     /// Codes that stand for a part of the content. An entry that lists one gets a message why it has no effect.
     pub(super) partial: Vec<String>,

@@ -1,8 +1,11 @@
 //! Recognises what a disk holds: nothing, scratch, or other data.
 //!
-//! The [`Label`] alone proves little, because other programs leave it where it is. It counts only with its own partition
-//! table. The filesystem's superblock proves little too: md, DRBD and ZFS leave that. So a disk is unchanged only if its
-//! unused places are zero, and it has no second signature.
+//! A scratch disk has a [`Label`], one sector before its partition. The label alone proves little, because other programs
+//! do not erase it. It counts only with its own partition table. The filesystem's superblock proves little too: md, DRBD and
+//! ZFS do not erase that. So a disk is unchanged only if its unused places are zero, and it has no second signature.
+//!
+//! A *code* is the erase code with which an operator allows erasing a disk. The *guard* is the run of zeros at the start of
+//! each partition of a striped filesystem.
 
 use std::fs::File;
 use std::io;
@@ -42,9 +45,9 @@ pub(super) enum Content {
 pub(super) enum LayoutChange {
     /// The filesystem is gone.
     Reformatted,
-    /// Another program has written this beside the filesystem's superblock.
+    /// Another program has written data beside the filesystem's superblock. The text describes that data.
     Added(&'static str),
-    /// The disk has a signature of this, which may also be a part of a file, or older than the filesystem.
+    /// The disk has a signature of the described format, but it may be part of a file, or older than the filesystem.
     Possible(&'static str),
 }
 
@@ -141,7 +144,7 @@ fn compare(label: &Label, whole: &Ends, partition: &Ends, block: u64) -> (Option
     if let Some(what) = added.or_else(|| (!unused.all(is_zero)).then_some(UNKNOWN)) {
         return (Some(LayoutChange::Added(what)), Vec::new());
     }
-    // `mkfs` does not see these, so their signatures can be older than the filesystem.
+    // `mkfs` does not see the ends of the whole disk or of a stripe's partition, so signatures there can predate the filesystem.
     let around = [whole].into_iter().chain(stripe.as_ref().map(|_| partition));
     let around =
         around.flat_map(|ends| ends.signatures().into_iter().map(move |signature| (ends, signature)));

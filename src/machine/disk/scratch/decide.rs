@@ -1,10 +1,10 @@
-//! Decides which disks each entry gets, and whether they are formatted. Does no I/O.
+//! Decides which disks each entry of `scratch` in the configuration gets, and whether they are formatted. Does no I/O.
 //!
 //! A disk is erased only if the entry selects it, it has no [`Obstacle`], and one of these is true:
 //!
 //! - it is empty;
 //! - it is unchanged scratch of this fabric with no files to keep: unfinished, or made in an earlier boot and not kept;
-//! - the entry lists the code of its present content in `erase`.
+//! - the entry's `erase` lists the disk's erase code, which is a hash of its present content.
 
 use std::collections::{BTreeMap, BTreeSet, HashSet};
 
@@ -113,7 +113,7 @@ fn partial_code(entry: &Volume, disk: &Disk) -> String {
     })
 }
 
-/// Whether a note of a [`Decision`] offers the code of `disk`.
+/// Whether a note of a [`Decision`] suggests the erase code of `disk`. Relies on the wording of `Facts::reason`.
 pub(super) fn is_offer(note: &str, disk: &Disk) -> bool {
     note.starts_with(&format!("{} holds ", disk.path.display()))
 }
@@ -339,6 +339,7 @@ impl<'a> Facts<'a> {
         let former = |disk: &Disk| {
             label(disk).filter(|label| label.entry == name && label.fabric == self.fabric).cloned()
         };
+        // If the entry's earlier stripe has lost disks: how many are left, and how many it had.
         let missing = usable.iter().filter_map(|(_, disk)| former(disk)).find_map(|label| {
             let found = self.siblings(&label).count();
             (label.is_ready && found < label.count && usable.len() < label.count)

@@ -1,12 +1,12 @@
-//! Binds directories of the system to a mounted entry.
+//! Bind-mounts directories of the system, such as `/var/lib/etcd`, from the disk of an entry of `scratch` in the configuration.
 //!
 //! | on the disk | content |
 //! |---|---|
 //! | `directories/var-lib-etcd/files` | what is bound to `/var/lib/etcd`; it appears only as a complete copy of the image's |
 //! | `directories/var-lib-etcd/record.json` | the [`Record`] |
 //!
-//! Until then a directory is *covered*: bound to itself, read-only. The disk is mounted over the cover, so there is no
-//! moment in which a service can write to memory. Nothing here deletes a file that the configuration has not written.
+//! Until its disk is ready, a directory is *covered*: bound to itself, read-only. The disk is mounted over the cover, so a
+//! service can never write to memory instead. Nothing here deletes a file that the configuration has not written.
 
 use std::collections::BTreeSet;
 use std::fs::{self, DirBuilder, File};
@@ -69,7 +69,7 @@ impl Stored {
         stored
     }
 
-    /// Returns the directory on the disk with the files that it has at `path` or below, if there are any.
+    /// Returns the directory on the disk that holds stored files for `path` or below it, if there are any.
     fn files_in(&self, path: &str) -> Option<PathBuf> {
         let files = if self.path.starts_with(path) {
             self.files.clone()
@@ -107,7 +107,7 @@ pub(super) fn cover(path: &str) -> anyhow::Result<()> {
 }
 
 fn create(path: &str) -> anyhow::Result<()> {
-    // A user may have planted it.
+    // Refuse a symbolic link in the path: a user may have planted it.
     if let Some(link) = Path::new(path).ancestors().find(|above| above.is_symlink()) {
         bail!("{} is a link: use its target in `directories`", link.display());
     }
@@ -142,7 +142,7 @@ impl Directory<'_> {
         })
     }
 
-    /// Returns its place on the mounted `volume`.
+    /// Returns the directory on the mounted `volume` that holds this directory's files and record.
     fn place(&self, volume: &Volume) -> anyhow::Result<PathBuf> {
         let top = Path::new(volume.mount.as_ref().context("the entry has no mount point")?).join(TOP);
         match DirBuilder::new().mode(0o700).create(&top) {
@@ -155,8 +155,9 @@ impl Directory<'_> {
         Ok(top.join(self.path.trim_start_matches('/').replace('-', "%2d").replace('/', "-")))
     }
 
-    /// Binds it to the mounted `volume`, with the configured files up to date. Adds what needs a person to `notes`.
-    /// `stored` are the directories on all kept disks.
+    /// Updates the configured files on `volume`, and bind-mounts the directory from there.
+    ///
+    /// Adds problems that need an operator to `notes`. `stored` are the directories on all disks with `keep`.
     pub(super) fn bind(
         &self,
         volume: &Volume,
@@ -170,7 +171,7 @@ impl Directory<'_> {
         let is_new = !fs::exists(&files)?;
         if is_new {
             self.check_no_earlier_files(volume, &place)?;
-            // Any other entry begins empty at each boot.
+            // An entry without `keep` begins empty at each boot, so it has no data to hide.
             if volume.keep {
                 self.check_nothing_hidden(stored, &place)?;
             }
@@ -188,6 +189,7 @@ impl Directory<'_> {
         }
         let mut written = Vec::new();
         for path in record.configured.iter().chain(self.files.keys()) {
+            // `false` marks a file whose configured content is unknown: leave it untouched.
             if self.files.get(path) != Some(&false) {
                 match self.update(&place, path) {
                     Ok(has_changed) => written.extend(has_changed.then_some(path.as_str())),
@@ -216,7 +218,7 @@ impl Directory<'_> {
         Ok(())
     }
 
-    /// Refuses to begin without the data that it had under a wider or narrower path, or in another entry.
+    /// Refuses a first copy if the data is stored under a parent or child path, or in another entry.
     fn check_nothing_hidden(&self, stored: &[Stored], place: &Path) -> anyhow::Result<()> {
         let collected = place.join(COLLECTED);
         ensure!(!fs::exists(&collected)?, "rename {} to `{FILES}` when it has all data", collected.display());
@@ -245,7 +247,7 @@ impl Directory<'_> {
         Ok(directory.sync_all()?)
     }
 
-    /// Makes `path` on the disk what it is in memory, where the node has configured it. Returns whether it has changed.
+    /// Makes `path` on the disk equal to the one that the node has configured in memory. Returns whether the disk changed.
     fn update(&self, place: &Path, path: &str) -> std::io::Result<bool> {
         let Ok(inner) = Path::new(path).strip_prefix(self.path) else { return Ok(false) };
         let memory = RootDir::open(Path::new(self.path))?;

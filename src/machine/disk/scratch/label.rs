@@ -54,7 +54,7 @@ pub(super) struct Label {
     pub(super) length: u64,
     pub(super) kind: Kind,
     pub(super) keep: bool,
-    /// The boot in which it was made.
+    /// The id of the boot in which the filesystem was made.
     pub(super) boot: String,
     /// Whether the filesystem is complete. It is not mounted until all its disks say so.
     pub(super) is_ready: bool,

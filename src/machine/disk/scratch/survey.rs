@@ -37,7 +37,7 @@ pub(super) struct Disk {
     pub(super) path: PathBuf,
     /// The disk's serial numbers and world wide names.
     pub(super) serials: Vec<String>,
-    /// The PCI addresses on the way to it; the last is that of its controller.
+    /// The PCI addresses in the disk's sysfs path; the last is that of its controller.
     pub(super) addresses: Vec<String>,
     /// `None` for a disk that no rule matches.
     pub(super) medium: Option<Medium>,
@@ -226,7 +226,7 @@ fn is_claimed(device: &Path) -> bool {
     (0..CLAIM_TRIES).all(is_busy)
 }
 
-/// Whether the way to a disk, a real path in `/sys`, leads over Fibre Channel, iSCSI, SRP or NVMe over Fabrics.
+/// Whether a disk is attached by Fibre Channel, iSCSI, SRP or NVMe over Fabrics. `way` is its real path in `/sys`.
 fn is_remote(way: &Path) -> bool {
     way.ancestors().any(|directory| {
         let name = directory.file_name().unwrap_or_default().to_string_lossy();
@@ -278,7 +278,7 @@ impl Disk {
         }
     }
 
-    /// Reads what it holds, unless that cannot matter.
+    /// Reads the disk's content, unless the disk is shared, too small or has an unusual block size.
     pub(super) fn read(&mut self) {
         // A worn-out disk becomes read-only, and may still hold kept files.
         if self.obstacle == Some(Obstacle::Shared)
@@ -299,8 +299,9 @@ impl Disk {
         }
     }
 
-    /// Finds the users that only the kernel's claim reveals. Leaves a disk alone that has an obstacle, such as one
-    /// that init is about to mount.
+    /// Sets `Obstacle::Claimed` if a program has opened the disk exclusively or locked it.
+    ///
+    /// Skips a disk that already has an obstacle, such as one that init is about to mount.
     pub(super) fn look_for_claim(&mut self) {
         if self.obstacle.is_some() {
             return;
@@ -313,7 +314,7 @@ impl Disk {
         self.obstacle = is_claimed(&device).then_some(Obstacle::Claimed);
     }
 
-    /// Whether something uses it, or init is going to.
+    /// Whether the disk is in use, or is listed in fstab or crypttab so that init will use it.
     pub(super) fn is_spoken_for(&self) -> bool {
         matches!(self.obstacle, Some(Obstacle::InUse | Obstacle::Claimed | Obstacle::InFstab))
     }

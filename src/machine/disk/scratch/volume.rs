@@ -1,7 +1,7 @@
-//! Makes, opens and mounts the device of one entry, with the system's own programs.
+//! Formats, checks and mounts the device of one entry of `scratch` in the configuration, with the system's own programs.
 //!
-//! Stripes use the device mapper. Unlike an MD array, such a stripe has no metadata that the image's udev rules would
-//! assemble by themselves, possibly with a disk missing.
+//! The device mapper joins several disks into a *stripe*. Unlike an MD array, a stripe has no metadata that the image's udev
+//! rules would assemble by themselves, possibly with a disk missing.
 
 use std::fs::{self, File, OpenOptions, Permissions};
 use std::os::unix::fs::PermissionsExt;
@@ -76,7 +76,7 @@ fn lock(disks: &[&Disk]) -> anyhow::Result<Vec<File>> {
     disks.iter().map(lock).collect()
 }
 
-/// Claims all disks, and checks that they still hold what the decision was based on.
+/// Opens all disks exclusively, and checks that they still hold what the decision was based on.
 fn claim(name: &str, disks: &[&Disk]) -> anyhow::Result<Vec<File>> {
     let holders =
         disks.iter().filter_map(|disk| partition(disk)).map(|device| survey::sys(&device).join("holders"));
@@ -86,7 +86,7 @@ fn claim(name: &str, disks: &[&Disk]) -> anyhow::Result<Vec<File>> {
     stripes.extend(survey::stripe(name).map(|_| format!("{STRIPE}{name}")));
     stripes.sort();
     stripes.dedup();
-    // An earlier attempt has left them. The kernel refuses to remove one that is in use.
+    // Remove the stripes that an earlier attempt has left. The kernel refuses to remove one that is in use.
     for stripe in stripes.iter().filter(|stripe| stripe.starts_with(STRIPE)) {
         run("dmsetup", &["remove", "--retry", stripe])?;
     }
@@ -233,7 +233,7 @@ pub(super) fn finish(entry: &Volume, is_new: bool) -> anyhow::Result<()> {
         fs::set_permissions(point, Permissions::from_mode(entry.mode)).with_context(context)?;
     }
     if needs_labels(entry) {
-        // A kept filesystem may have millions of files.
+        // Only a new filesystem is labelled recursively: a kept one may have millions of files.
         run("restorecon", &is_new.then_some("-R").into_iter().chain([point.as_str()]).collect::<Vec<_>>())?;
     }
     Ok(())

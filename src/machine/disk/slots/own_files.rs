@@ -21,7 +21,7 @@ pub(super) enum RetainedRoot<'a> {
 
 /// Refuses to overwrite the root on the `partition` if it has a file that the `staying` one lacks.
 ///
-/// What the image or the configuration has made is in both. `directory` is an empty one for mount points.
+/// Files from the image or the configuration are in both roots. `directory` is an empty directory for mount points.
 pub(super) fn refuse_loss(
     partition: &Path,
     staying: &RetainedRoot<'_>,
@@ -34,12 +34,12 @@ pub(super) fn refuse_loss(
         mount(Some("tmpfs"), directory, Some("tmpfs"), MsFlags::empty(), none)?;
         fs::create_dir(&old)?;
         fs::create_dir(&new)?;
-        // A filesystem that is damaged is made again.
+        // An old root that cannot be mounted counts as damaged, and may be overwritten.
         if mount(Some(partition), &old, Some("ext4"), MsFlags::MS_RDONLY, none).is_err() {
             return Ok(None);
         }
         match staying {
-            // Without what is mounted below it.
+            // A bind mount that is not recursive leaves out the filesystems that are mounted below `/`.
             RetainedRoot::Running => mount(Some("/"), &new, none, MsFlags::MS_BIND, none)?,
             RetainedRoot::On(other) => {
                 mount(Some(*other), &new, Some("ext4"), MsFlags::MS_RDONLY, Some("noload"))?;

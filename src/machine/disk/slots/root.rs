@@ -104,7 +104,9 @@ impl Root {
     }
 }
 
-/// Runs `work` on a thread with its own mounts. No program keeps those busy, and they end however this process ends.
+/// Runs `work` on a thread with its own mount namespace.
+///
+/// No other program can keep its mounts busy, and they disappear however this process ends.
 pub(super) fn in_own_namespace<T: Send>(
     work: impl FnOnce() -> anyhow::Result<T> + Send,
 ) -> anyhow::Result<T> {

@@ -1,6 +1,8 @@
 //! Tracks which versions a disk has, and which of them boots. Does no I/O.
 //!
-//! It is stored as GRUB's environment block (GRUB manual, "The GRUB environment block"), which `select.cfg` reads.
+//! The disk boots the *chosen* slot; the other slot is the *spare*. Here a *trial* is a single test boot of the spare.
+//!
+//! The state is stored as GRUB's environment block (GRUB manual, "The GRUB environment block"), which `select.cfg` reads.
 //! All variables are in the first 512 bytes, so a power cut leaves the old state or the new one.
 
 use fabric::id::{Hash, ObjectId};
@@ -13,7 +15,7 @@ const BYTES: usize = 1024;
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Slot(pub(in crate::disk) usize);
 
-/// The one start that the spare version gets before it is chosen.
+/// The state of the single test boot (trial) that the spare version gets before it is chosen.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum SpareStart {
     /// No trial is wanted.
@@ -62,7 +64,7 @@ impl State {
         (self.spare_release == Some(release)).then_some(self.spare)
     }
 
-    /// Lets the disk start `release` from now on, if it has that.
+    /// Makes `release` the version that boots by default, if the spare slot has it. The two slots swap roles.
     pub fn choose(&mut self, release: ObjectId) {
         if self.spare_release == Some(release) {
             let earlier = self.chosen_release;
@@ -71,7 +73,7 @@ impl State {
         }
     }
 
-    /// Lets the next start use `release` if the disk has it and has not tried it, and otherwise the chosen version.
+    /// Schedules a trial of `release` if it is the spare and has not been tried. Otherwise the chosen version boots next.
     pub fn start_next(&mut self, release: Option<ObjectId>) {
         self.trial = match self.trial {
             SpareStart::Used if release != Some(self.chosen_release) => SpareStart::Used,
@@ -80,7 +82,7 @@ impl State {
         };
     }
 
-    /// Gives up the version that is not chosen.
+    /// Marks the spare slot as empty.
     pub(super) fn vacate(&mut self) {
         self.spare_release = None;
         self.trial = SpareStart::No;

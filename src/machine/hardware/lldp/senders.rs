@@ -17,7 +17,8 @@ const ROUTER: u16 = 1 << 4;
 struct Sender {
     announcement: Announcement,
     read: Instant,
-    /// Whether another sender of the same kind sent a frame between this one's last two. A moved cable does not cause that.
+    /// Whether another sender of the same kind (bridge or not) sent a frame between this one's last two. Both are then
+    /// connected at once, whereas after a cable was moved the old sender is silent.
     has_rival: bool,
 }
 
@@ -30,7 +31,7 @@ fn is_bridge(announcement: &Announcement) -> bool {
 }
 
 impl Senders {
-    /// Takes a frame. `own` are the addresses of this machine's ports.
+    /// Records an announcement. `own` are the MAC addresses of this machine's ports, whose announcements are ignored.
     pub(super) fn add(&mut self, new: Announcement, own: &[String], now: Instant) {
         let known = self.0.iter().position(|sender| sender.announcement.sender == new.sender);
         let mut since = self.0.iter().skip(known.map_or(usize::MAX, |at| at + 1));
@@ -51,7 +52,7 @@ impl Senders {
         self.0.retain(|sender| now.duration_since(sender.read) < sender.announcement.lifetime);
     }
 
-    /// Returns the latest bridge, or else the latest sender; `None` if several take turns.
+    /// Returns the latest bridge, or else the latest sender. Returns `None` if its frames alternate with those of another one.
     pub(super) fn switch(&self) -> Option<&Announcement> {
         let best = self.0.iter().max_by_key(|sender| is_bridge(&sender.announcement))?;
         (!best.has_rival).then_some(&best.announcement)
