@@ -1,6 +1,6 @@
 //! Aligns the timers of the tasks that poll, so that they wake together.
 //!
-//! Each timer of its own wakes an idle node three times, because tokio approaches a deadline in steps.
+//! Each separate timer would wake an idle node three times, because tokio approaches a deadline in steps.
 
 use std::sync::LazyLock;
 use std::time::Duration;

@@ -1,7 +1,10 @@
 //! The reader: answers the kernel's reads of a root that is mounted before it is complete.
 //!
-//! It is apart from the agent, which is replaced, stopped at shutdown, and runs programs of the root. It uses no file
-//! of the root, never writes to the store, and never answers with an error: a read waits until its bytes are verified.
+//! The root is mounted from a loop device, which reads from an NBD device until the root's blob is complete.
+//!
+//! The reader runs apart from the agent, because the agent is replaced, is stopped at shutdown, and runs programs of the root.
+//! The reader uses no file of the root, never writes to the store, and never answers with an error: a read waits until its bytes
+//! are verified. It consists of three processes:
 //!
 //! | process | does |
 //! |---|---|
@@ -45,7 +48,7 @@ use rustix::mm::{MlockAllFlags, mlockall};
 
 use self::chunks::Chunks;
 
-/// The store, from the state directory.
+/// The path of the store, relative to the state directory.
 const STORE: &str = "store";
 /// How often the switch, and a unit that waits for it, look for the complete root.
 const POLL: Duration = Duration::from_millis(100);
@@ -155,7 +158,7 @@ impl Parent {
         }
     }
 
-    /// Answers reads as long as they come here.
+    /// Runs the server process, which answers NBD reads for as long as the root depends on them.
     fn serve(&mut self) -> anyhow::Result<()> {
         let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
         let chunks = Arc::new(Chunks::new(Arc::clone(&self.index), self.files.clone(), Path::new(STORE)));
@@ -181,7 +184,7 @@ impl Parent {
         Ok(())
     }
 
-    /// Waits for the complete blob, and takes the reader out from under the root. Safe to repeat.
+    /// Waits for the complete blob, points the loop device to it, and disconnects the NBD device. Safe to repeat.
     fn switch(&mut self) -> anyhow::Result<()> {
         let [_, complete] = Store::blob_files(Path::new(STORE), &self.index.blob());
         while self.files.is_mounted() {

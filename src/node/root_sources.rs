@@ -13,7 +13,7 @@ const MAX_PARTIAL_SOURCES: usize = 8;
 impl<'a> Copies<'a> {
     /// Returns the nodes that the node `me` asks for the root or for the other blobs of its releases, best first.
     ///
-    /// Those of its `rack` come first. Nodes differ in their order of equal holders, which therefore share the load.
+    /// Holders in its `rack` come first. Each node orders equally near holders differently, which spreads the load.
     pub(crate) fn sources(self, me: NodeId, rack: &str) -> Vec<&'a MemberInfo> {
         let mut sources: Vec<_> = self.holders().collect();
         sources.sort_by_cached_key(|node| (node.hint_from(rack).far, rank_hash(me.0, node)));

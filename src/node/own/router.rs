@@ -1,6 +1,6 @@
-//! Notices when no host answers for the router that machines get from the node of an operator's computer.
+//! Warns if the default gateway that this node hands out by DHCP does not answer ARP. Runs on an operator's computer.
 //!
-//! [`RouterCheck`] reads `settings`, `link` and `faults`. It alone writes `silent_router`. It asks again only while the
+//! [`RouterCheck`] reads `settings`, `link` and `faults`. It alone writes `silent_router`. It polls only while the
 //! router is silent.
 
 use std::net::Ipv4Addr;

@@ -1,7 +1,8 @@
-//! Checks a signed image against the signed data. Any peer can give any signed image to any machine.
+//! Checks that the image which this machine has started by Secure Boot is one that the signed heads and settings permit.
+//! Any peer can serve any signed image to any machine. The image identifies its release by a hash, the *seal*.
 //!
-//! Until then the node applies nothing to the machine. Afterwards PID 1 ends it, and starts either the next kernel, or
-//! another node with the completed kernel command line.
+//! Before this check, the node applies nothing to the machine. Afterwards PID 1 stops the node, and starts either the next
+//! kernel, or another node with the completed kernel command line.
 
 use std::time::Duration;
 

@@ -1,6 +1,6 @@
 //! Chooses the settings that this machine applies: the active ones, or a candidate once its turn in a rollout has come.
 //!
-//! All that the node does for other machines follows the active settings.
+//! The node serves other machines by the active settings alone. A candidate is *void* if it was not made from those settings.
 //!
 //! [`OwnSettings`] reads `settings`, `candidates`, `wanted`, `rollouts` and `heads`. It alone writes `own_settings`.
 
@@ -15,7 +15,7 @@ use crate::content::choice::Catalog;
 use crate::subjects::{ActiveSettings, Candidates, Reader, Shared, Wanted, Writer, any_change};
 use crate::supervisor::{OnFailure, Stops, Task};
 
-/// How long a node that starts during waves waits for its step and its candidate. Then it takes the active settings.
+/// How long a node that starts during waves waits for its rollout progress and its candidate. Then the active settings apply.
 const START_TIMEOUT: Duration = Duration::from_secs(20);
 
 pub(crate) struct OwnSettings {

@@ -1,4 +1,4 @@
-//! Decides whether this machine can change to another release by a soft reboot, and prepares it.
+//! Decides whether this machine can change to another release by systemd's soft reboot, which keeps the kernel, and prepares it.
 
 use std::path::Path;
 
@@ -46,7 +46,7 @@ impl Comparison {
 }
 
 impl BootPlanner {
-    /// Checks what is known before the blobs of `release` are here.
+    /// Checks those conditions for a soft reboot into `release` that need none of its blobs.
     pub(super) fn check_soft(&self, release: &Release) -> anyhow::Result<()> {
         obstacles::check_system()?;
         let booted = Parsed::read(&sealed::booted(&self.options.state)?).line;

@@ -1,7 +1,7 @@
 //! Notes how much of this machine's root has arrived, and from which nodes. The machine's state carries that to all nodes.
 //!
 //! [`RootSources`] reads the [reports](RootReport) of the download, `members` and `phase`. It alone writes `fetched`.
-//! Every change of a state reaches every node, so a download causes three at most, and a fast one none.
+//! Every change of that state reaches every node, so a download causes at most three progress updates, and a fast one none.
 
 use std::cmp::Reverse;
 use std::net::Ipv4Addr;

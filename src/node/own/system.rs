@@ -3,9 +3,12 @@
 //!
 //! An operator's computer is never changed: the task runs only on machines that the fabric booted.
 //!
-//! `SystemSync` reads `phase`, `own_settings`, `settings`, `services`, `lease`, `nics`, `firmware_problems` and `disk_problem`, and asks
-//! for packages and for the journal's forwarding. Each change goes through its trials, which ask for the network. It alone
-//! writes `configured`.
+//! The configuration is *rendered* into a `System`: the files, units, mounts and so on of this machine. After the files are
+//! written, the `Runner` runs the *steps* that make them take effect, such as the restart of a unit.
+//!
+//! `SystemSync` reads `phase`, `own_settings`, `settings`, `services`, `lease`, `nics`, `firmware_problems` and `disk_problem`.
+//! It alone writes `configured`. Other tasks install the packages and forward the journal at its request. Each change goes
+//! through `Trials`, which asks the task `network` to configure the interfaces.
 
 pub(crate) mod background;
 mod files;
@@ -139,6 +142,7 @@ struct Written {
     /// Compares the files with what was written.
     watch: Watch,
     attempts: u32,
+    /// When to write again, if the last attempt was incomplete.
     retry: Option<Instant>,
     inquiry: Inquiry,
 }
@@ -147,7 +151,7 @@ pub(crate) struct SystemSync {
     pub(crate) system: OwnSystem,
     /// The roots that PID 1 wants configured.
     pub(crate) roots: mpsc::Receiver<PathBuf>,
-    /// The download asks for the network before it fetches anything large.
+    /// Requests to configure the interfaces. The download sends one before it fetches anything large.
     pub(crate) network_requests: Requests<Shared<ActiveSettings>, ()>,
     pub(crate) trial: trial::Inputs,
     pub(crate) phase: Reader<Phase>,
@@ -474,8 +478,8 @@ impl OwnSystem {
         is_on_link && !has_tried && !has_other_server
     }
 
-    /// Returns a hash of what takes effect only after a reboot, if anything does. Also signals this to other programs.
-    /// `differs` says whether anything does. The `reasons` name those changes, except for the image and the kernel arguments.
+    /// Returns a hash of the changes that need a reboot, if any, and creates or removes `REBOOT_REQUIRED`.
+    /// `differs` says whether there are such changes. The `reasons` name them, except for the image and the kernel arguments.
     fn pending_reboot(boots_with: &str, reasons: &[String], differs: bool) -> Option<u32> {
         let noted = std::fs::read_to_string(REBOOT_REQUIRED).unwrap_or_default();
         let done = match (differs, noted.as_str()) {

@@ -8,6 +8,8 @@
 //! | [`witnesses`] | whom to ask |
 //! | [`record`] | what a successor process needs |
 //!
+//! An *entry* is one item of the configuration, such as a file or a unit. The *witnesses* are the peers that the machine probes.
+//!
 //! The interfaces and the rest of the system have one trial each: the rest is applied only when the interfaces work, or are
 //! undone. [`Trials`] is a part of the task `system`, which says what settings are wanted. It has no task of its own.
 
@@ -40,7 +42,7 @@ use crate::subjects::{ActiveSettings, Client, Link, Phase, Reader, Shared};
 
 /// The name of the one entry that stands for all interfaces. They depend on each other.
 const NETWORK: &str = "network";
-/// How long a running machine looks for a node with a large MTU. The others apply the same change at about the same time.
+/// How long a running machine looks for a node with a large MTU. Other machines apply the same change at about the same time.
 const MTU_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// What [`Trials`] reads and asks.
@@ -126,7 +128,7 @@ impl Trials {
         }
     }
 
-    /// Takes `system` as that of a machine whose init is about to start. It can return to the entries of the image.
+    /// Puts the `system` that init is about to boot on trial. An undo restores the entries of the image.
     pub(super) fn before_init(&mut self, settings: &Settings, system: &System) {
         self.record.system = Trial::new(Scope::System);
         let source = self.record.add_source(settings);
@@ -217,7 +219,7 @@ impl Trials {
         self.record.system.is_in_doubt().then(|| "other nodes to reach it after the change".to_owned())
     }
 
-    /// Probes once, when that is due. Returns whether the settings must be applied again. Never returns at rest.
+    /// Probes once, when that is due. Returns whether the settings must be applied again. Never returns if no trial is open.
     /// `is_busy` says whether steps of the configuration are running. Cancel safe.
     pub(super) async fn advance(&mut self, is_busy: bool) -> bool {
         matches!(
@@ -313,7 +315,7 @@ impl Trials {
         self.inputs.events.emit(Event::ConfigUndone { generation, entries, reason: reason.to_owned() });
     }
 
-    /// Asks the task `network`. A second request finds what a task that has failed in the middle of a change has left.
+    /// Sends `request` to the task `network`. If that task fails in mid-change, one retry picks up the state that it has left.
     async fn ask(&mut self, request: Request) -> Outcome {
         let network = &self.inputs.network;
         match network.ask(request.clone()).await {

@@ -44,7 +44,7 @@ use crate::supervisor::{self, OnFailure, Stops};
 use crate::tables::Topic;
 use crate::transfer::copies::Copies;
 
-/// How long a successor may give no answer. Nobody serves meanwhile, but a busy machine can be that slow.
+/// How long the new process may stay silent in a handover. Neither process serves meanwhile, but a busy machine can be that slow.
 pub(crate) const SILENCE_TIMEOUT: Duration = Duration::from_secs(90);
 /// The file in the state directory that keeps the [`PersistedState`].
 const MEMORY: &str = "upgrade.json";
@@ -145,7 +145,7 @@ impl Upgrader {
         catalog.rollouts.read(|rollouts| rollouts.waves()?.candidate_at_boot(step))
     }
 
-    /// Saves a memory, and then asks for the settings that it names.
+    /// Saves `memory` to `file`, and then sets `wanted` to the settings that `memory` names.
     fn keep(&self, file: &Path, memory: &PersistedState) {
         save(file, memory);
         self.wanted.set(Wanted::of(memory.candidate()));
@@ -268,7 +268,7 @@ impl Upgrader {
         })
     }
 
-    /// Returns a root that would be lost if the machine `mac` rebooted now.
+    /// Returns a root whose last copy is in the RAM of the machine `mac`, so that a reboot would lose it.
     fn last_copy(&self, mac: Mac, rollouts: &Rollouts, members: &[Member]) -> Option<LastCopy> {
         let is_open = rollouts.by_scope.values().any(|known| known.rollout.action != Action::Finished);
         if !is_open || self.options.role.stores_on_disk() {

@@ -2,12 +2,12 @@
 //!
 //! After a panic the kernel reboots by itself. A machine that hangs would need a manual reset, so the running system's
 //! node feeds the hardware's watchdog until the version is healthy (Linux, Documentation/watchdog/watchdog-api.rst).
-//! When nobody feeds it, the hardware resets the machine, and the neighbours give it the old version.
+//! If the feeding stops, the hardware resets the machine, which then boots the old version from its neighbours.
 //!
 //! A healthy machine must never be reset. So the watchdog is stopped whenever this node exits cleanly. If the node was
 //! killed, the next one finds a marker file, and stops the watchdog before anything else.
 //!
-//! [`TrialWatchdog`] reads `phase`, `release`, `step` and `rollouts`. It writes no subject.
+//! [`TrialWatchdog`] reads `phase`, `release`, `step` and `rollouts`. It writes no subject (state that the node's tasks share).
 
 use std::fs::{self, File};
 use std::io::{self, Write};

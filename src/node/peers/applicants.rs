@@ -1,8 +1,8 @@
-//! The machines that wait to be admitted, as all members know them.
+//! Replicates the list of *applicants*, the machines that wait for admission, to all members.
 //!
 //! A machine asks only a few members, and the operator's node may be none of them. So those members write a record.
 //!
-//! [`ApplicantWriter`] reads `asked` and `heads`. It writes no subject.
+//! [`ApplicantWriter`] reads `asked` and `heads`. It writes no subject (state that the node's tasks share).
 
 use std::collections::{BTreeMap, HashSet};
 use std::net::SocketAddr;

@@ -1,6 +1,6 @@
 //! Requests a small file from another node, whether that is a peer or not.
 //!
-//! In a private fabric it uses the members' service, over TLS and with a [pass].
+//! In a private fabric it uses the members' service, over TLS and with a [pass]: a token that this node signs for the other one.
 
 use anyhow::Context;
 use fabric::swarm::{MemberInfo, NodeKey, SwarmHandle};

@@ -3,8 +3,8 @@
 //! The log of a failed boot stays with the node that the machine has reported to. The log of a crash stays with the
 //! machine's own node.
 //!
-//! A log is too large for a record. The node writes one without it, so that others know whom to ask. Its value is
-//! empty for a failed boot, and for a crash the seconds that had passed since.
+//! A log is too large for a record. The node writes a record without the log, so that other nodes know whom to ask. The record's
+//! value is empty for a failed boot. For a crash, it is the seconds from the crash until the record was written.
 
 use std::collections::VecDeque;
 use std::sync::Arc;
@@ -25,7 +25,7 @@ const MAX_LOGS: usize = 256;
 /// How long the node that has a log may take to answer.
 const TIMEOUT: Duration = Duration::from_secs(3);
 
-/// The logs that this node keeps, oldest first, each as the query that it came in.
+/// The logs that this node stores, oldest first, each encoded as the URL query of a machine's report.
 #[derive(Clone, Default)]
 pub(crate) struct StoredLogs(Arc<Mutex<VecDeque<(Mac, String)>>>);
 
@@ -91,7 +91,7 @@ impl BootLogs {
     }
 
     /// Returns the latest log of a machine; `None` if there is none, or its node does not answer.
-    /// That of a failed boot counts only while the machine `is_booting`.
+    /// The log of a failed boot counts only while the machine `is_booting`.
     pub(crate) async fn find(&self, mac: Mac, is_booting: bool) -> Option<FoundLog> {
         let records = self.swarm.records(BOOT_LOGS).await;
         let latest = latest(&records, mac, is_booting)?;

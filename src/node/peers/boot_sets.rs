@@ -1,8 +1,8 @@
 //! The boot set of a root: the chunks that machines have read while they booted it.
 //!
-//! It only orders a download, so it needs a limit but no trust. A machine that has read much more than is known writes
-//! the rest into a few records. The key of each is the root's id and a number; the value lists runs of chunks, each by
-//! its distance from the one before and its length. Readers take the union.
+//! The set only decides the order of a download, so it needs a size limit but no trust. A machine that has read many chunks
+//! outside the known set writes them into a few records. The key of each is the root's id and a number; the value lists runs of
+//! chunks, each by its distance from the one before and its length. Readers take the union.
 
 use std::ops::Range;
 
@@ -26,7 +26,7 @@ const RUNS: usize = MAX_VALUE / 7;
 /// A machine writes only if the known set lacks more than one in this many of the chunks that it has read.
 const NEW_PART: u64 = 8;
 
-/// The parts of the boot sets of all roots. Reading one takes the index of its root.
+/// The records of the boot sets of all roots. They stay encoded, because decoding one needs the index of its root.
 pub(crate) struct BootSets(pub(crate) Vec<Record>);
 
 impl Contents for BootSets {

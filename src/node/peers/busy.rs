@@ -1,4 +1,5 @@
-//! Finds out what a reboot would end on this machine, and asks others. That changes with each job, so it is not replicated.
+//! Finds out whether a job or a shutdown inhibitor keeps this machine from rebooting, and asks other machines the same.
+//! The answer changes with each job, so it is not replicated.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;

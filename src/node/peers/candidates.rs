@@ -40,7 +40,7 @@ pub(crate) struct CandidateFetcher {
 }
 
 impl Task for CandidateFetcher {
-    // Events have this name.
+    // Events call the task by this name.
     const NAME: &'static str = "proposals";
     const ON_FAILURE: OnFailure = OnFailure::Restart;
     const STOPS: Stops = Stops::Last;
@@ -73,7 +73,7 @@ impl Task for CandidateFetcher {
 }
 
 impl CandidateFetcher {
-    /// Returns the settings of the latest waves, and those that this machine wants, unless they are void.
+    /// Returns the candidates of the latest waves and of this machine, if based on the active settings.
     fn needed(&self) -> BTreeSet<ObjectId> {
         let Some(active) = self.settings.get() else { return BTreeSet::new() };
         let latest = self.rollouts.read(|rollouts| rollouts.waves().and_then(Rollout::target_candidate));

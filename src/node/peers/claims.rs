@@ -1,8 +1,8 @@
 //! Prevents an admitted member from impersonating another machine.
 //!
 //! A member describes itself, with a name and a MAC address. Only its key is proven, and the signed heads say for
-//! which machine that is admitted. [`Claims`] reads `settings`, and lets the swarm correct each false description before
-//! any other task sees it. It writes no subject.
+//! which machine that key is admitted. [`Claims`] reads `settings`, and lets the swarm correct each false description before
+//! any other task sees it. It writes no subject (state that the node's tasks share).
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -73,7 +73,7 @@ fn falsely_claimed<'a>(
 /// Whether `node` is not the listed `machine`: another key is admitted for that, or this key for another listed machine.
 ///
 /// A machine keeps the membership that it had before the configuration gave it its name, so a key without a listed name
-/// may be any machine without a key. Keys from the list do not rule that out: every member knows them.
+/// may be any machine without an admitted key. A key from the machine list does not rule that out: every member knows those keys.
 pub(crate) fn is_false(heads: &Heads, configuration: &Configuration, node: NodeId, machine: &str) -> bool {
     // Every member has the admission key, so a voucher proves no more than the member's word.
     if heads.voucher_of(node).is_some() {

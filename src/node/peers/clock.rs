@@ -31,7 +31,7 @@ use crate::supervisor::{OnFailure, Stops, Task};
 const MAX_ASKED: usize = 30;
 /// Timeout of a request. It bounds the error of an answer.
 const TIMEOUT: Duration = Duration::from_secs(2);
-/// Longest answer in bytes, with its head.
+/// Longest answer in bytes, including the HTTP header.
 const MAX_ANSWER: u64 = 1024;
 /// The pause between two comparisons doubles between these. It is short after a change, because more may follow.
 const FIRST_PAUSE: Duration = Duration::from_secs(10);

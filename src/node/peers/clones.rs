@@ -69,7 +69,7 @@ impl Clones {
 struct SameMacNodes(BTreeMap<NodeId, (Vec<u8>, usize)>);
 
 impl SameMacNodes {
-    /// Takes the states of this machine that such members have written. Returns one that has proved to run.
+    /// Counts the new `states` that members with this MAC address have written. Returns a member with `PROOF` or more.
     fn update(&mut self, states: Vec<Record>) -> Option<NodeId> {
         let earlier = std::mem::take(&mut self.0);
         for Record { author, value, .. } in states {

@@ -1,9 +1,10 @@
-//! Passes the [lost heads](fabric::heads::Heads::lost) on to all nodes, and keeps what they name.
+//! Replicates the [lost heads](fabric::heads::Heads::lost), which have lost a conflict, and protects the objects that they name.
 //!
 //! Only the nodes that held a head see it lose, and the table of heads replicates only winners. So records carry the
 //! signed loser, and each node judges it by its own table.
 //!
-//! [`ConflictRelay`] reads `heads` and the topic of lost heads, and writes no subject. Aborting it loses nothing.
+//! [`ConflictRelay`] reads `heads` and the records of lost heads, and writes no subject (state that the node's tasks share).
+//! Aborting it loses nothing.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -68,7 +69,7 @@ impl Task for ConflictRelay {
                 read_at = revision;
                 let received = self.received().await;
                 for signed in received.difference(&merged) {
-                    // Fails for a head that loses. The table then keeps it, if the winner has overlooked it.
+                    // Fails for a head that loses. The table then keeps it as lost, if the winner's signer did not know of it.
                     let _ = self.fetcher.swarm.put_heads(std::slice::from_ref(signed)).await;
                 }
                 merged = received;

@@ -58,7 +58,7 @@ pub(crate) struct Collector {
 }
 
 impl Collector {
-    /// Returns what the node of a machine knows about it; without `mac`, what this node does.
+    /// Returns the diagnostics of the machine `mac`, or of this node if `mac` is `None`.
     pub(crate) async fn diagnostics(&self, mac: Option<Mac>) -> anyhow::Result<Diagnostics> {
         let Some(mac) = mac else { return self.own.diagnostics().await };
         let author = self.states.of(mac).await.map(|known| known.author);

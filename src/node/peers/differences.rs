@@ -1,4 +1,4 @@
-//! Asks a machine how it differs from its configuration. Its state only names the first entries.
+//! Asks a machine how it differs from its configuration. The machine's replicated state names only the first differences.
 
 use std::time::Duration;
 
@@ -23,7 +23,7 @@ pub(crate) struct Differences {
 }
 
 impl Differences {
-    /// Returns those of the machine with this `mac`; `None` if it does not answer.
+    /// Returns the differences of the machine with this `mac`; `None` if it does not answer.
     pub(crate) async fn of(&self, mac: Mac) -> Option<Vec<Difference>> {
         let members = self.swarm.members();
         let member = members.iter().find(|member| member.mac == Some(mac.0))?;

@@ -1,7 +1,7 @@
 //! Finds the releases from which machines still download, so that nodes keep them after operators have replaced them.
 //!
-//! [`Downloaders`] reads `members`, `foreign_clients` and the states of machines, and writes no subject. It works only when it
-//! is asked, because it reads the states of all machines.
+//! [`Downloaders`] reads `members`, `foreign_clients` and the states of machines, and writes no subject (state that the node's
+//! tasks share). It works only on request, because it reads the states of all machines.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -62,7 +62,7 @@ impl Task for Downloaders {
 }
 
 impl Downloaders {
-    /// Returns the release that a state names. That of a foreign boot has only the name and the version.
+    /// Returns the releases that a state may mean. For a third-party image, the state has only the name and the version.
     fn releases_of(&self, state: &MachineState) -> Vec<ObjectId> {
         if let Some(release) = state.release {
             return vec![release];

@@ -26,7 +26,7 @@ const MAX_REVOKED: usize = 16;
 /// Each fault is encoded apart, so that a reader can skip a kind that it does not know.
 type Value = (Vec<Vec<u8>>, Vec<[u8; 6]>, Option<FilesSummary>);
 
-/// What a node says.
+/// The contents of one node's record.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub(crate) struct Report {
     pub(crate) faults: Vec<Fault>,

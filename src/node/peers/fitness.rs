@@ -1,5 +1,8 @@
 //! Decides whether this node is fit to boot machines, and tells its DHCP service. [`rules`] has the decision.
 //!
+//! A node is *sick* if its faults have an impact on boots. It *steps back* when it leaves boot clients to other nodes.
+//! Its *twin* is another running node with the same key.
+//!
 //! [`FitnessCheck`] reads `heads`, `refused`, `refused_by`, `connected`, `obstacles`, `faults` and `services`. While
 //! the node is sick, it reads `members` and the reports of faults too. It alone writes `fitness`.
 

@@ -48,7 +48,7 @@ pub enum State {
 /// The answer about one machine. Field names are an interface.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Report {
-    /// The machine's hardware address.
+    /// The machine's MAC address.
     pub mac: String,
     /// Whether the machine has answered.
     pub state: State,

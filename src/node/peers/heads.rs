@@ -1,6 +1,7 @@
 //! Saves the signed heads in the store, for the node's next start.
 //!
-//! [`HeadWriter`] reads `heads`, and writes no subject. Aborting it loses nothing: nodes exchange the heads again.
+//! [`HeadWriter`] reads `heads`, and writes no subject (state that the node's tasks share).
+//! Aborting it loses nothing: nodes exchange the heads again.
 
 use std::sync::Arc;
 

@@ -1,4 +1,4 @@
-//! Where the keys of machines come from, and the routes for machines that are no members yet.
+//! Publishes this node's *identity*, which says where its key comes from. Serves the routes for machines that await admission.
 //!
 //! A member publishes its [`Identity`] as a record. A waiting machine cannot, so it serves it over HTTP. A listed machine
 //! claims its key from any member: [`config::list`] decides. Other machines ask for a [voucher](super::vouchers).
@@ -31,7 +31,7 @@ use crate::topic::{self, IDENTITIES, PUBLIC_KEYS};
 /// Name of an identity in errors.
 const IDENTITY: &str = "identity";
 
-/// Returns this node's identity. Only a first stage leaves a description.
+/// Returns this node's identity, as the first stage has saved it. Without that file, the node's role decides.
 fn own(options: &Options) -> Identity {
     let assumed = || {
         let source = if options.role.is_installed() {

@@ -1,6 +1,6 @@
-//! Reads the step of one machine at the moment when that machine requests a boot file.
+//! Reads the *step* of one machine, its progress in a rollout, at the moment when that machine requests a boot file.
 //!
-//! A machine reboots as soon as a node has confirmed its step, and the step decides what it boots. The subject `rollouts`
+//! A machine reboots as soon as a node has confirmed its step, and the step decides what it boots. The shared value `rollouts`
 //! may lack that step: its tracker pauses between reads, and stops reading while the object of a rollout is missing.
 
 use std::sync::Arc;

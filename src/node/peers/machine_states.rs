@@ -1,6 +1,6 @@
 //! The state of every machine, which all nodes know: what it runs, how far it has booted, why it fails.
 //!
-//! States are records of the swarm. A machine's own node writes its state; before the machine has one, the node from
+//! States are records of the swarm. A machine's own node writes its state; until the machine runs a node, the node from
 //! which it boots does. Each writer starts from the newest state that it knows, so that nothing is lost between them.
 //!
 //! This file has the rules, `wire` the format, and [`writer`] the task.
@@ -32,7 +32,7 @@ use crate::subjects::{Fetched, KnownRelease, Rollouts};
 use crate::tables::{Contents, Topic};
 use crate::topic::STATES;
 
-/// After a pause of this length, a machine's next step begins a new series of attempts.
+/// After a pause of this length, a machine's next boot step begins a new series of boot attempts.
 const NEW_ATTEMPT: Duration = Duration::from_secs(600);
 /// How long a node with peers waits for their states, so that one peer that sends none cannot hold it up for ever.
 const CATCH_UP_TIMEOUT: Duration = Duration::from_secs(30);
@@ -61,7 +61,7 @@ pub(crate) struct MachineState {
     pub(crate) config: ConfigProgress,
     /// Whether a change of its configuration waits for a reboot.
     pub(crate) needs_reboot: bool,
-    /// Which changes wait. Older nodes do not say.
+    /// The changes that wait for a reboot. Older nodes leave it empty.
     pub(crate) reboot_reason: String,
     pub(crate) drift: Drift,
     /// The machine's progress in a rollout.
@@ -214,7 +214,7 @@ impl MachineState {
         }
     }
 
-    /// Drops what only a node reports, because the machine starts a foreign `release`.
+    /// Clears the fields that only a node reports, because the machine starts a third-party `release`.
     fn start_foreign(&mut self, release: Option<ObjectId>) {
         if release == Some(foreign::local_disk()) {
             self.image = foreign::LOCAL_DISK.to_owned();

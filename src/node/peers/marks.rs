@@ -1,5 +1,7 @@
 //! Remembers which [marks] a boot has ended. [`rules`] decides.
 //!
+//! A mark *ends* when its machine boots. A mark is *open* until this node knows of that end.
+//!
 //! A mark is a head, which lasts for ever. Its end is a field of the machine's state, which expires, and which a power
 //! failure erases. So each node remembers the ends, and writes one into a record before the swarm forgets it. Only a
 //! store on a disk brings a head back after a power failure, so the ends are saved beside such a store.
@@ -93,7 +95,7 @@ async fn boot_of(open: &Generations, states: &mut Topic<States>, news: &RecordSu
 }
 
 impl MarkTracker {
-    /// Learns the ends of `marks` that the swarm knows. Returns those that it is about to forget, or has forgotten.
+    /// Reads the ends of `marks` from the swarm. Returns the ends whose records are about to expire, or have expired.
     async fn review(&mut self, marks: &Generations) -> Generations {
         let mut ends = Vec::new();
         if !marks.is_empty() {
@@ -140,7 +142,7 @@ impl MarkTracker {
 }
 
 impl Drop for MarkTracker {
-    /// Runs when the node stops in order, and not when its power fails.
+    /// Notes which marks may end while this node is away. Runs at a clean shutdown, and not when the power fails.
     fn drop(&mut self) {
         let mut others = Vec::new();
         for member in self.swarm.members().iter().filter(|member| member.node != self.swarm.node()) {

@@ -1,7 +1,7 @@
 //! The node as a member: its own admission, the service for members, and the status of all members.
 //!
-//! Members download blobs over TLS from a listener of their own; the public one stays open for firmware, which can show
-//! no token. A node that has an operator's key signs its own membership.
+//! Members download blobs over TLS from a separate listener, the *bulk* service. The public listener stays open for firmware,
+//! which cannot present a token. A node that has an operator's key signs its own membership.
 
 use std::net::SocketAddrV4;
 use std::sync::Arc;
@@ -186,7 +186,7 @@ pub(crate) async fn seen(
     let refusals = refusals.read().await;
     let members = swarm.members();
     let mut waiting = applicants.waiting(swarm).await;
-    // The key with which a machine waited stays listed for a while after it has got its key from the list.
+    // A listed machine that has claimed its key from the machine list still appears as waiting for a while, under its old key.
     let is_listed = |node| swarm.heads(|heads| heads.name_of(node).is_some_and(list::is_listed));
     waiting.retain(|machine| {
         let at_its_place = members

@@ -1,5 +1,7 @@
 //! Handles the events of swarm and exchange: passes them to the subjects and the DHCP service, and reports them.
 //!
+//! The *exchange* transfers blobs between nodes. A *subject* is state that the node's tasks share.
+//!
 //! [`Neighbours`] reads `services`. It alone writes the subjects of the group `neighbours`, and tells the
 //! [topics](Topics) which records have arrived. The swarm stalls while this task waits, so it waits only for the
 //! DHCP service, which never waits for it.
@@ -39,7 +41,7 @@ pub(crate) struct Neighbours {
 
 impl Task for Neighbours {
     const NAME: &'static str = "neighbours";
-    // The swarm reports each change once.
+    // The swarm reports each change only once, so a restarted task could not rebuild its state.
     const ON_FAILURE: OnFailure = OnFailure::Exit;
     const STOPS: Stops = Stops::Last;
 
@@ -130,7 +132,7 @@ impl Neighbours {
                             && let Some(other) = addresses.iter().find(|other| **other != at.ip()).copied()
                         {
                             addresses.remove(&other);
-                            // The next request uses the new address: a change would start one at once.
+                            // Do not notify readers, which would start a request at once. The next request uses the new address.
                             return false;
                         }
                         is_new

@@ -1,6 +1,9 @@
 //! Tests whether a neighbour can be reached as a booting machine would reach it, and tells all nodes if it cannot.
 //!
-//! A firewall keeps the connections that a node has opened itself, so the swarm does not notice it. [`rules`] decides,
+//! An *obstacle* is what makes a test fail, such as a firewall or a wrong MTU. A *suspect* is a member for which a node has
+//! reported one. A *second witness* is a further node that then tests the suspect.
+//!
+//! A stateful firewall passes the connections that a node has opened itself, so the swarm does not notice it. [`rules`] decides,
 //! [`tester`] tests, and [`witnesses`] judges the reports of all nodes.
 //! [`Reach`] reads `members`, `settings` and the topic of obstacles. It alone writes `obstacles`.
 
@@ -43,6 +46,7 @@ struct ProbeTarget {
     last: Instant,
     /// Whether this node tests it only because another node cannot reach it.
     is_second: bool,
+    /// Whether the member is in this node's subnet.
     is_near: bool,
 }
 
@@ -199,7 +203,7 @@ impl Reach {
         targets.truncate(MAX_TESTED);
     }
 
-    /// Publishes this node's report if it has changed, and combines those of all live nodes. Returns them.
+    /// Publishes this node's report if it has changed. Returns the reports of all live nodes, and sets `obstacles` from them.
     async fn exchange_reports(&self, own: Vec<ReachReport>) -> anyhow::Result<Reports> {
         let mut reports = self.reports.read().await;
         let had_verdicts = reports.insert(self.options.node, own.clone()).is_some_and(|old| !old.is_empty());

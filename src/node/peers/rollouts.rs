@@ -1,5 +1,7 @@
 //! Tracks rollouts and every machine's progress in them. The upgrade of this machine is in `own`.
 //!
+//! A *step* is one machine's progress in a rollout. A *hold* is a record with which a member pauses a rollout.
+//!
 //! [`RolloutTracker`] reads `heads`, the topics of states and holds, and the swarm's members. It alone writes
 //! `rollouts`. [`RolloutRequests`] answers operators, and writes the holds.
 
@@ -240,7 +242,7 @@ impl RolloutRequests {
         Ok(Reach::new(&self.swarm, self.holds.confirm(key).await))
     }
 
-    /// Returns the boots that running machines are in, by their MAC addresses.
+    /// Returns the id of the current boot of each running machine, by MAC address.
     pub(crate) async fn boots(&self) -> BTreeMap<String, u32> {
         let states = self.states.read().await;
         states.iter().filter_map(|(mac, known)| Some((mac.to_string(), known.state.run.boot()?))).collect()

@@ -4,7 +4,7 @@
 //! and the file of [`KnownPeers`]. While the node has no peers, it dials the remembered addresses, the fixed addresses of
 //! the configuration, and every DHCP server that it hears. These are guesses, so they are
 //! [tried once](SwarmHandle::try_address) in each round, and never delay a first peer.
-//! It knows nodes by their numbers, and turns those into addresses when it dials.
+//! The task stores each node's *number* (its IPv4 address), and derives the IPv4 or IPv6 addresses to dial from it.
 
 use std::collections::BTreeSet;
 use std::net::{IpAddr, Ipv4Addr, SocketAddr, SocketAddrV4};
@@ -207,6 +207,7 @@ impl PeerSearch {
         self.members.get().iter().filter_map(|member| address_of(&member.info)).collect()
     }
 
+    /// Returns the fixed addresses of the configuration, with the swarm's port.
     fn fixed(&self) -> Vec<SocketAddrV4> {
         let Some(settings) = self.settings.get() else { return Vec::new() };
         let addresses =

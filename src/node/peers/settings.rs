@@ -1,7 +1,7 @@
 //! The fabric's settings while the node runs: newer ones are fetched, checked, stored and applied.
 //!
 //! The signed head `config` names the active settings. The configuration ([`Configuration`]) is checked before they are
-//! applied. A node whose program does not understand it keeps the previous settings; without previous ones it answers no
+//! applied. A node that cannot read the configuration keeps the previous settings; without previous ones it answers no
 //! unknown machine.
 //!
 //! [`SettingsSync`] reads `heads` and `services`, and takes requests to apply settings at once. It alone writes
@@ -134,7 +134,7 @@ impl Applier {
         self.problem.set(Some(ConfigProblem { kind: ProblemKind::NotTaken { lacks_space }, text }));
     }
 
-    /// Makes DHCP check the site's server whenever an operator says that it is gone. Never returns.
+    /// Makes the DHCP service look for the site's own DHCP server whenever an operator declares it gone. Never returns.
     async fn follow_dhcp_resume(&self) {
         let takeovers = || self.fetcher.swarm.heads(settings::dhcp_takeovers);
         self.services.until(|services| services.dhcp.is_some()).await;
@@ -239,7 +239,7 @@ impl Applier {
     async fn apply(&self, id: ObjectId) -> anyhow::Result<()> {
         let mut settings =
             SignedSettings::decode(&self.fetcher.object(id).await?)?.verify(&self.options.trust_root)?;
-        // They may be older than the head that has closed the fabric.
+        // These settings may be older than the head that has made the fabric private.
         settings.private |= self.options.private;
         let text = match settings.configuration {
             Some(object) => Some(self.fetcher.configuration(object).await?),
@@ -283,7 +283,7 @@ impl Applier {
     }
 }
 
-/// Returns the value of the subject `settings` for the node with these options.
+/// Builds the `ActiveSettings` of the node with these `options`.
 pub(crate) fn activate(
     id: Option<ObjectId>,
     signed: Settings,

@@ -1,8 +1,8 @@
 //! Finds out whether this node sends far more slowly than other nodes.
 //!
 //! After a request for content, the node watches the counters of its interface. If it sends at a low rate for some
-//! seconds, it asks [witnesses](witness) to measure it and others, and the [rules] judge. A slow node repeats that
-//! until it has recovered. A healthy node at rest does nothing.
+//! seconds, it asks [witnesses](witness), other nodes of its rack, to download a sample from it and from further nodes.
+//! The [rules] judge the rates. A slow node repeats that test until it has recovered. A healthy node at rest does nothing.
 //!
 //! [`Speed`] reads `members` and `link`. It alone writes its part of `faults`.
 
@@ -36,7 +36,7 @@ const TICK: Duration = Duration::from_millis(100);
 const STARVED: Duration = Duration::from_millis(300);
 /// Most witnesses that are asked in one test. Some may be busy or slow.
 const MAX_ASKED: usize = 6;
-/// Longest answer of a witness in bytes, with its head.
+/// Longest answer of a witness in bytes, including the HTTP header.
 const MAX_ANSWER: u64 = 4096;
 /// The pause between two tests of a slow node doubles between these, because each test costs its witnesses a download.
 const FIRST_RETEST: Duration = Duration::from_secs(15);

@@ -1,4 +1,4 @@
-//! The chunks that the reader has fetched, as files within a limit. The one that was not used for longest goes first.
+//! An LRU cache of the chunks that the root's reader has fetched, with one file for each chunk and a limit on their memory.
 //!
 //! The files outlast the process. The agent may remove any of them, and their readers verify them.
 
@@ -14,7 +14,7 @@ pub(super) struct Cache {
     limit: u64,
     /// The memory that the files take.
     used: u64,
-    /// The number of each chunk's last use, and its memory.
+    /// For each chunk: the sequence number of its last use, and the bytes of memory that it takes.
     chunks: HashMap<u32, (u64, u64)>,
     by_use: BTreeMap<u64, u32>,
 }

@@ -27,12 +27,12 @@ use super::remote::Remote;
 
 /// The limit of the cache while the agent moves its chunks into the store.
 const CACHE: u64 = 32 << 20;
-/// Chunks that stay in this process: adjacent reads share one, and a full machine cannot write to the cache.
+/// Chunks that stay in this process: adjacent reads share one, and a machine that is out of memory cannot write to the cache.
 const RECENT: usize = 16;
-/// Reads that hold their bytes at once, besides those that wait for a chunk. A full machine reads the most, and the
-/// reader must not need new memory then.
+/// Most reads that hold a buffer at once, besides those that wait for a chunk. A machine that is out of memory reads the most,
+/// and the reader must not need new memory then.
 const TURNS: usize = 4;
-/// Most bytes that are fetched beyond a read. They grow with the bytes that were read in a row.
+/// Largest read-ahead in bytes. The read-ahead grows with the bytes that were fetched in sequence.
 const MAX_AHEAD: u64 = 1 << 20;
 /// Pause after all nodes were asked in vain, and between two looks into the store.
 const RETRY: Duration = Duration::from_millis(100);
@@ -50,7 +50,7 @@ pub(super) struct Chunks {
     turns: Semaphore,
 }
 
-/// The bytes of a read. Others wait for their turn until it is dropped.
+/// The bytes of a read. Holds one of the `TURNS` permits until it is dropped.
 pub(super) struct Answer<'a> {
     pub(super) bytes: Vec<u8>,
     _turn: Option<SemaphorePermit<'a>>,
@@ -76,7 +76,7 @@ struct Waits {
     delivered: Option<Instant>,
 }
 
-/// Counts among the [`Waits`] until it is dropped.
+/// A read that waits for the byte at this offset. It counts among the [`Waits`] until it is dropped.
 struct Wait<'a>(&'a Chunks, u64);
 
 impl Chunks {

@@ -40,7 +40,7 @@ impl Remote {
         self.direct.next(asked)
     }
 
-    /// Asks `holder` for `chunks`. Returns those that are right, up to the first that is not.
+    /// Requests `chunks` from `holder`. Returns the verified chunks, up to the first missing or corrupt one.
     pub(super) async fn fetch(
         &mut self,
         holder: Holder,

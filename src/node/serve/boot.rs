@@ -80,7 +80,7 @@ impl BootServices {
     ) -> anyhow::Result<()> {
         if self.started.is_some() {
             self.inherited = self.stop_dhcp().await;
-            // They may also listen on the new interface, if that had an address of the subnet before.
+            // Wait for the old services: they may also listen on the new interface, if that had an address of the subnet before.
             if let Some(dhcp) = self.services.get().dhcp {
                 dhcp.handle.stopped().await;
             }
@@ -95,7 +95,7 @@ impl BootServices {
         self.bound_to = link.clone();
         self.has_tried = true;
         match self.start_on(&link, sockets, tasks).await {
-            // The check of the network reports that, and finds the next interface.
+            // The interface has disappeared. The check of the network reports that, and finds the next interface.
             Err(_) if Link::named(&link.name).index != link.index || link.index.is_none() => Ok(()),
             started => started,
         }
@@ -186,7 +186,7 @@ impl BootServices {
         };
         let settings = self.settings.get().context("the fabric's settings are not known")?;
         let takeovers = self.swarm.heads(dhcp_takeovers);
-        // A laptop may remember the server of an office.
+        // Ignore a remembered DHCP server of another subnet: a laptop may have seen it in an office.
         let remembered = SiteServer::offer(self.options.store(), own, takeovers);
         let site_server = remembered.filter(|offer| self.options.address.contains(&offer.address));
         let config = Config { site_server, takeovers, ..identity.config(&settings, self.http.port()) };

@@ -31,7 +31,7 @@ use crate::subjects::{KnownRelease, Rollouts, Shared};
 pub(super) struct BootClient {
     /// The protocol of the client's request.
     pub(super) service: Service,
-    /// The client's number, and the address that it asks from.
+    /// The client's number (its IPv4 address), and the source address of its request, which may be IPv6.
     pub(super) address: Ipv4Addr,
     pub(super) source: IpAddr,
     /// This node's HTTP service, as the client's script names it.
@@ -40,7 +40,7 @@ pub(super) struct BootClient {
     pub(super) machine: Machine,
     /// What the client boots next, or why this node cannot say that.
     pub(super) boot: anyhow::Result<Boot>,
-    /// Whether `boot` is a foreign image or the local disk. While a part of the heads is missing, this is a guess.
+    /// Whether `boot` is a third-party image or the local disk. While a part of the heads is missing, this is a guess.
     pub(super) is_foreign: bool,
     /// The release of `boot`, if this node knows it.
     pub(super) release: Option<Shared<KnownRelease>>,
@@ -48,9 +48,9 @@ pub(super) struct BootClient {
     pub(super) release_on_arm64: Option<Shared<KnownRelease>>,
     /// The client's kernel arguments in the candidate settings, if this is the reboot of its turn in their rollout.
     pub(super) candidate_args: Option<String>,
-    /// The order for one boot that names the release.
+    /// The id of the pending one-time boot of this machine.
     pub(super) order: Option<Hash>,
-    /// Whether any machine of the fabric has such an order.
+    /// Whether any machine of the fabric has a pending one-time boot.
     pub(super) fabric_has_orders: bool,
 }
 
@@ -62,7 +62,7 @@ pub(super) struct Machine {
     pub(super) name: Option<String>,
 }
 
-/// What has shown which machine a client is.
+/// How the node has identified a client.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum KnownBy {
     Query,

@@ -1,9 +1,9 @@
 //! The addresses that switches, PDUs and BMCs really have.
 //!
-//! The leases show those that the fabric has given. One that a device takes from another server shows only in its
-//! REQUEST, so the node that sees that writes a record. It writes nothing while devices have their fixed addresses.
+//! The leases show the addresses that the fabric has assigned. An address from another DHCP server shows only in the device's
+//! DHCPREQUEST, so the node that sees the request writes a record. It writes nothing while devices have their fixed addresses.
 //!
-//! [`DeviceAddresses`] reads DHCP steps, `services` and `settings`. It writes no subject.
+//! [`DeviceAddresses`] reads DHCP steps, `services` and `settings`. It writes no subject (state that the node's tasks share).
 
 use std::collections::BTreeMap;
 use std::net::Ipv4Addr;

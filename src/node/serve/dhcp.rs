@@ -1,7 +1,8 @@
 //! Connects the DHCP service with the swarm: leases are replicated as records of the swarm, its members are the
-//! responders, and stages become steps of boots.
+//! responders, and the service's *stages* (discover, offer, ack and so on) are passed on as the steps of each machine's boot.
 //!
-//! [`DhcpOutput`] reads the service's leases and stages, and writes no subject. It ends with the service.
+//! [`DhcpOutput`] reads the service's leases and stages, and writes no subject (state that the node's tasks share).
+//! It ends with the service.
 
 use std::net::Ipv4Addr;
 use std::time::Duration;
@@ -84,6 +85,7 @@ impl Task for DhcpOutput {
     }
 }
 
+/// Stores duplicates of the `bound` sockets in `sockets`, for a handover.
 fn keep(sockets: &mut Sockets, bound: &DhcpSockets) -> std::io::Result<()> {
     sockets.keep(SocketRole::Dhcp, &bound.server)?;
     match &bound.boot {
@@ -128,8 +130,8 @@ fn lease(record: &Record) -> Option<LeaseRecord> {
     Some(LeaseRecord { holder, address, state, counter, since, author, remaining_ms })
 }
 
-/// How long leases are batched, so that not every packet of a boot storm wakes the swarm. A standby waits ten times as
-/// long before it answers.
+/// How long leases are batched, so that not every packet of a boot storm wakes the swarm. A standby responder waits ten times
+/// as long before it answers.
 const COLLECT: Duration = Duration::from_millis(2);
 /// How long stages are batched before they become steps.
 const COLLECT_STAGES: Duration = Duration::from_millis(5);

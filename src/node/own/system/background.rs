@@ -1,7 +1,7 @@
 //! The parts of the configuration that take long, or never end: installing packages, and forwarding the journal.
 //!
-//! Each is a task with two channels of its own. The task that applies the configuration says what is wanted, through
-//! [`Packages`] and [`Journal`]; [`PackageInstaller`] and [`JournalForwarder`] alone write how that goes.
+//! Each is a task with one channel for requests and one for results. The task that applies the configuration sends requests
+//! through the handles [`Packages`] and [`Journal`]. [`PackageInstaller`] and [`JournalForwarder`] alone write the results.
 
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
@@ -35,7 +35,7 @@ struct Progress {
     report: String,
 }
 
-/// Orders packages, and reads how far they are.
+/// The handle that requests the installation of packages, and reads its progress.
 pub(crate) struct Packages {
     /// The directory with what is installed.
     pub(super) directory: PathBuf,

@@ -76,14 +76,14 @@ async fn next_change(mut files: FileWatch, known: Vec<Difference>) -> Option<(Fi
     }
 }
 
-/// A system, and what is missing in it.
+/// The files, units and so on that the settings prescribe for this machine, and the problems found in rendering them.
 pub(super) struct Rendered {
     pub(super) system: System,
     problems: Vec<String>,
 }
 
 impl OwnSystem {
-    /// Returns the system that `settings` give to the distribution below `root`.
+    /// Renders this machine's system from `settings`, for the Linux distribution below `root`.
     pub(super) async fn render(
         &self,
         settings: &Shared<ActiveSettings>,
@@ -158,8 +158,10 @@ impl OwnSystem {
         Ok(rendered)
     }
 
-    /// Writes the files of a system below `root`. Returns it with what the lease and the node's services add, and
-    /// whether an operator has asked to repair the `running` system.
+    /// Writes the files of a system below `root`. `running` is `None` before init has started.
+    ///
+    /// Returns the system with the additions from the lease and the node's services, the result of the write, and whether
+    /// the write was a repair: one that an operator has caused, and that overwrites manual edits.
     pub(super) async fn write(
         &self,
         Rendered { mut system, problems }: Rendered,

@@ -1,6 +1,6 @@
 //! Remembers what the node has written, so that only an operator's `config set` overwrites what a person has changed.
 //!
-//! The node also applies its configuration again after its own restart, a new lease, or an undo.
+//! The node also applies its configuration again after its own restart, a new lease, or an undo. Those writes keep manual edits.
 
 use std::path::Path;
 
@@ -39,6 +39,6 @@ pub(super) fn save(state: &Path, settings: Settings, written: Fingerprints) {
 }
 
 pub(super) fn forget(state: &Path) {
-    // Only a soft reboot leaves one.
+    // The record exists at boot only after a soft reboot.
     let _ = std::fs::remove_file(state.join(RECORD));
 }

@@ -1,7 +1,7 @@
-//! The entries of a machine's system that are on trial. Does no I/O.
+//! Selects, hashes and restores the *entries* (single files, units, mounts and so on) that a trial can undo. Does no I/O.
 //!
-//! Users, groups, swap, scratch and the like are not: they cut no machine off, and an undo must neither bring back a revoked
-//! SSH key nor touch a disk. For the same reason, secrets and the files that decide who may log in are not.
+//! Users, groups, swap, scratch and the like are exempt: they cut no machine off, and an undo must neither bring back a revoked
+//! SSH key nor touch a disk. For the same reason, secrets and the files that decide who may log in are exempt.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -36,7 +36,7 @@ fn is_on_trial(path: &str, file: Option<&File>) -> bool {
     !is_secret && !decides_access
 }
 
-/// The entries that can be undone during a boot. The others leave traces that only another boot removes.
+/// The entries that can be undone during a boot. Entries of other kinds leave traces that only another boot removes.
 pub(super) struct UndoableEntries {
     /// The entries of firewalls and of the network, which are undone first.
     pub(super) suspects: BTreeSet<String>,
@@ -122,7 +122,7 @@ pub(super) fn restore(system: &mut System, earlier: &System, is_meant: &dyn Fn(&
     let mut earlier_files = earlier.files.clone();
     earlier_files.retain(|path, file| is_on_trial(path, file.as_ref()));
     restore_table("files", &mut system.files, &earlier_files, is_meant);
-    // A file without content stays as it is. It must not keep the undone one.
+    // An entry without content would leave the file as it is, with the undone content. So drop such an entry.
     system.files.retain(|path, file| file.is_some() || !is_meant(&field("files", path)));
     for (path, file) in &mut system.files {
         // The unit that has loaded the undone file must load the earlier one.
@@ -130,7 +130,7 @@ pub(super) fn restore(system: &mut System, earlier: &System, is_meant: &dyn Fn(&
             file.restart = Some(unit.clone());
         }
     }
-    // A secret may have taken the place of a file on trial, and the record of an earlier release names any file.
+    // Put the exempt files back: a secret may have replaced a file on trial, and an older program's record may name any file.
     system.files.extend(undone.into_iter().filter(|(path, file)| !is_on_trial(path, file.as_ref())));
     restore_table("units", &mut system.units, &earlier.units, is_meant);
     restore_table("mounts", &mut system.mounts, &earlier.mounts, is_meant);

@@ -89,7 +89,7 @@ impl Storage {
         }
     }
 
-    /// Gives a head to the configurations of the entries that stand in for undone ones, and to no other.
+    /// Protects from garbage collection exactly those configurations whose entries replace undone ones.
     fn protect_configurations(&mut self, record: &Record) -> anyhow::Result<()> {
         let versions = record.system.withheld().into_values().flatten();
         let needed: BTreeSet<ObjectId> =

@@ -134,9 +134,9 @@ pub(crate) enum TrialOutcome {
 enum Attempt {
     #[default]
     First,
-    /// A switch may have been the cause.
+    /// The change is tried again, because a failed switch may have caused the first loss of the peers.
     Second,
-    /// The peers did not return, so there is nobody to ask.
+    /// The change is applied without a trial, because the peers did not return after its undo.
     Unwatched,
 }
 
@@ -253,7 +253,7 @@ impl Trial {
         self.refused.retain(|undone| undone.change.is_still_wanted(wanted));
     }
 
-    /// Takes the entries `wanted` by the settings `source` as applied, except for undone ones. Returns what that changes.
+    /// Records the `wanted` entries of the settings `source` as applied, except for undone ones. Returns the changed entries.
     pub(crate) fn want(&mut self, wanted: &Entries, source: Hash, generation: u64) -> ChangedEntries {
         self.review(wanted);
         let mut next: BTreeMap<String, Version> =
@@ -407,7 +407,7 @@ impl Trial {
         self.open.as_ref().is_some_and(|open| open.clock.lost.is_some())
     }
 
-    /// Returns when to probe; `None` at rest. `is_busy` says whether steps of the configuration are running.
+    /// Returns when to probe; `None` if no trial is open. `is_busy` says whether steps of the configuration are running.
     pub(crate) fn next_probe(&self, is_busy: bool) -> Option<Duration> {
         let clock = self.open.as_ref()?.clock;
         Some(if clock.was_busy && !is_busy { Duration::ZERO } else { clock.next_probe })
@@ -427,6 +427,7 @@ impl Trial {
         }
     }
 
+    /// Judges a probe while the change is applied: confirms the change, undoes it, or keeps waiting.
     fn watch(&mut self, seen: Observation, now: Duration) -> Option<TrialOutcome> {
         let open = self.open.as_mut()?;
         if seen.loses_large_packets {
@@ -470,6 +471,7 @@ impl Trial {
         Some(TrialOutcome::Undo(Undone { change: open.change.clone(), reason }))
     }
 
+    /// Judges a probe after an undo. If the peers stay lost, undoes the older changes too, and finally applies all again.
     fn await_peers(&mut self, reason: Reason, seen: Observation, now: Duration) -> Option<TrialOutcome> {
         let open = self.open.as_mut()?;
         if seen.has_answer && !(reason == Reason::Blocked && seen.is_blocked) {
@@ -491,6 +493,7 @@ impl Trial {
         Some(TrialOutcome::Redo)
     }
 
+    /// Refuses the undone change, or gives it a second attempt if a switch may have been at fault.
     fn peers_returned(&mut self, now: Duration) -> Option<TrialOutcome> {
         let Open { change, witnesses, undone, attempt, is_boot, was_alone, clock, .. } = self.open.take()?;
         let reason = undone?;

@@ -1,4 +1,4 @@
-//! Chooses the nodes that show whether a change has cut this machine off, and asks them.
+//! Chooses and probes the *witnesses*: the nodes whose answers show that a change has not cut this machine off.
 
 use std::io;
 use std::net::SocketAddr;
@@ -33,7 +33,7 @@ const PAUSE: Duration = Duration::from_millis(500);
 const DISCOVERY_TIMEOUT: Duration = Duration::from_secs(10);
 /// Maximum number of nodes to probe.
 const MAX_ASKED: usize = 16;
-/// Most operators' computers among them.
+/// Maximum number of operators' computers among the probed nodes.
 const MAX_OPERATORS: usize = 4;
 
 /// What this node knows about its peers.
@@ -228,7 +228,7 @@ pub(super) enum ProbeResult {
     Silence(Vec<SocketAddr>),
 }
 
-/// Connects to `address`. An error says something about the network, and not about this machine's users.
+/// Connects to `address`. Works around a local lack of ports, descriptors or memory, so that an error points to the network.
 async fn connect(address: SocketAddr) -> io::Result<()> {
     loop {
         let mut connected = timeout(ANSWER_TIMEOUT, TcpStream::connect(address)).await?;

@@ -73,7 +73,7 @@ impl Tasks {
         self.take_over_with(&ProgramFiles::of(&self.options.state).previous, cancel).await
     }
 
-    /// Keeps only the program that runs now.
+    /// Deletes the stored programs, except for the one that runs.
     pub(super) async fn end_handover(&self) -> anyhow::Result<()> {
         let files = ProgramFiles::of(&self.options.state);
         spawn_change(move || files.settle()).await?

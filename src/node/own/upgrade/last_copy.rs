@@ -17,7 +17,7 @@ pub(super) struct Machine<'a> {
     pub(super) image: &'a str,
 }
 
-/// Judges the copy that the machine `me` has of the root of an image with this `name` and `version`.
+/// Checks whether `me` has the last copy of the root of `name` at `version`. Returns `None` if another holder outlasts `me`.
 pub(super) fn of(
     me: Machine<'_>,
     (name, version): (&str, &str),

@@ -1,4 +1,6 @@
 //! Carries out the tasks of this machine's upgrade: downloads, the operator's commands, and reboots. Decides nothing.
+//!
+//! A *step* is this machine's progress in a rollout. `memory` is the saved state of the upgrade, which contains the step.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -100,7 +102,7 @@ pub(crate) struct Tasks {
 }
 
 impl Tasks {
-    /// Runs a task. After `cancel` it returns as soon as it leaves nothing running.
+    /// Runs a task. After `cancel`, returns as soon as all work that the task has started has stopped.
     pub(super) async fn run(
         &self,
         task: Task,
@@ -224,7 +226,7 @@ impl Tasks {
         Ok(())
     }
 
-    /// Waits until the settings have arrived that these `waves` give to machines.
+    /// Waits until the candidate settings that these `waves` roll out have arrived.
     async fn await_candidate(&self, waves: Waves<'_>) -> Outcome {
         let Some(candidate) = waves.target() else { return Ok(()) };
         let read = self.candidates.wait(|all| all.get(&object_id(candidate.settings)).cloned());
@@ -304,7 +306,7 @@ impl Tasks {
         Ok(())
     }
 
-    /// Gives up the turn if the machine is busy at each of this many `looks`.
+    /// Gives up the turn if the machine is busy at every check. `looks` is the number of checks, a second apart.
     async fn refuse_if_busy(&self, looks: u32) -> Outcome {
         for _ in 1..looks {
             if busy::reason(&self.options.state).await.is_none() {

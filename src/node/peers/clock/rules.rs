@@ -15,7 +15,7 @@ pub(super) fn is_enough(leads: &[i64], known: Option<i64>) -> bool {
 
 /// Returns the lead over the median of all clocks, this one included, if it is far. `known` is the last result.
 ///
-/// So more than half of the clocks are far away on one side. Of two clocks that differ, neither is named.
+/// A result means that more than half of the clocks are far away on one side. If there are only two clocks, neither is blamed.
 pub(super) fn judge(leads: &[i64], known: Option<i64>) -> Option<i64> {
     let mut all = [leads, &[0]].concat();
     all.sort();

@@ -1,6 +1,6 @@
-//! Remembers the node's last events for bug reports: its own, and the steps of each client.
+//! Remembers the node's last events for bug reports: its own, and the *steps* (DHCP messages, file requests) of each boot client.
 //!
-//! [`Recorder`] reads the node's events, and writes no subject.
+//! [`Recorder`] reads the node's events, and writes no subject (state that the node's tasks share).
 
 use std::collections::{BTreeSet, HashMap, VecDeque};
 use std::net::{Ipv4Addr, SocketAddr};
@@ -137,7 +137,7 @@ fn within(text: &str) -> String {
 /// Whether an event is about this node, and rare enough to keep.
 fn is_own(event: &Event) -> bool {
     match event {
-        // Each visitor at a full pool causes one. The steps of its client have it.
+        // Each client that finds the pool full causes such an event. That client's steps already record it.
         Event::Dhcp { reason, .. } if reason.as_deref() == Some(FULL_POOL) => false,
         Event::Dhcp { reason, .. } => reason.is_some(),
         Event::FileServed { .. }

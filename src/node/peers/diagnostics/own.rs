@@ -63,7 +63,7 @@ pub struct Diagnostics {
 }
 
 impl Diagnostics {
-    /// Reads those of this computer, whose node has the directory `state`. Needs no running node, and has no events.
+    /// Reads the diagnostics of this computer. `state` is its node's directory. Needs no running node, and leaves `events` empty.
     pub fn read(state: &Path) -> Self {
         let mut missing = Vec::new();
         let mut take = |what: &str, read: io::Result<String>| {

@@ -1,7 +1,7 @@
 //! Publishes this node's report of faults.
 //!
 //! [`FaultWriter`] reads `fitness`, `own_files`, `services` and the topic of reports, and polls what the DHCP service
-//! and the admission have seen. It writes no subject.
+//! and the admission have seen. It writes no subject (state that the node's tasks share).
 
 use std::net::Ipv4Addr;
 use std::sync::Arc;
@@ -59,7 +59,8 @@ impl Task for FaultWriter {
 }
 
 impl FaultWriter {
-    /// Writes the record if the swarm has another one, which may be that of an earlier run. Returns false if it refuses.
+    /// Publishes this node's report if it differs from the swarm's copy. Returns false if the write fails.
+    /// That copy may come from an earlier run of this node.
     async fn publish(&self, mut seen: Sightings) -> anyhow::Result<bool> {
         let reports = self.reports.read().await;
         let own = reports.0.get(&self.options.node).and_then(|all| all.get(&self.options.mac));

@@ -1,7 +1,7 @@
 //! Decides whether a node boots machines.
 //!
-//! A node steps back only for a node that is strictly less harmed. So the least harmed nodes of a subnet serve whatever
-//! the others announce, and sick nodes cannot take turns at stepping back.
+//! A node steps back (leaves boot clients to others) only for a node whose faults have strictly less impact. So the least
+//! affected nodes of a subnet always serve, whatever other nodes announce, and faulty nodes cannot take turns at stepping back.
 
 use fleet::facts::Impact;
 use pxe::dhcp::Standing;

@@ -1,6 +1,6 @@
 //! The hardware of this machine. It is read when somebody asks for it.
 //!
-//! As a task, [`Local`] empties the queues of LLDP frames now and then. It reads and writes no subject.
+//! As a task, [`Local`] periodically empties the queues of LLDP frames. It uses no subject (state that the node's tasks share).
 
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -51,7 +51,7 @@ impl Local {
                 }
                 None => (Instant::now(), Hardware::read(&mut readings.switches)),
             };
-            // Firmware and switches choose the texts.
+            // Firmware and switches choose the texts, so sanitise them like the report of another node.
             let hardware = Hardware::from_report(&serde_json::to_vec(&read)?)?;
             readings.last = Some((at, Instant::now(), hardware.clone()));
             Ok(hardware)

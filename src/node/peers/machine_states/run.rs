@@ -1,6 +1,7 @@
 //! Tracks a machine's uptime, and detects reboot loops.
 //!
-//! A machine remembers nothing across a reboot, so its state carries the count. No wall clock takes part.
+//! A *run* here is the time from one start of the kernel to the next. A machine remembers nothing across a reboot, so its
+//! replicated state carries the count of reboots. No wall clock is used.
 
 use std::time::Duration;
 
@@ -19,7 +20,7 @@ pub(crate) struct OwnRun {
     /// Identifies this start of the kernel.
     pub(crate) boot: u32,
     pub(crate) uptime: Duration,
-    /// Changes with what operators have chosen for it. A reboot after such a change is intended.
+    /// A hash of what operators have chosen for the machine, such as its release. A reboot after a change of it is intended.
     pub(crate) choices: u16,
 }
 
@@ -52,7 +53,7 @@ impl Run {
         }
     }
 
-    /// Returns the run that follows this one, which is [up to date](Self::aged).
+    /// Returns the run that `own` describes, and counts a reboot if this run was short. `self` must be [up to date](Self::aged).
     pub(crate) fn followed_by(self, own: OwnRun) -> Self {
         let boot = own.boot.max(1);
         if boot == self.boot {
@@ -65,7 +66,7 @@ impl Run {
         Self { boot, choices: own.choices, seconds: seconds(own.uptime), reboots, has_ended: false }
     }
 
-    /// Whether a state of this `age` tells other nodes the truth about `own`.
+    /// Whether this run, in a state of this `age`, still matches the boot and the uptime of `own`.
     pub(crate) fn describes(self, own: OwnRun, age: Duration) -> bool {
         !self.has_ended
             && self.boot == own.boot.max(1)

@@ -30,7 +30,7 @@ const MAX_NAME: usize = 48;
 const MAX_IMAGE: usize = 40;
 /// What stands for the beginning of a path that does not fit.
 const CUT: &str = "...";
-/// Most digits of the id with which a machine waits. They identify it, and leave room for the reason.
+/// Most digits of the node id of a machine that waits for admission. They identify it, and leave room for the reason.
 const MAX_ID: usize = 20;
 
 #[derive(Debug, Default, Serialize, Deserialize)]
@@ -223,7 +223,7 @@ pub(super) fn encode(state: MachineState) -> Result<Vec<u8>, CodecError> {
     bytes(&wire)
 }
 
-/// Encodes a state as it is. Empty last fields are left out, because a reader takes them for granted.
+/// Encodes a state without shortening it. Empty last fields are left out, because `decode` pads the value with zeros.
 fn bytes(wire: &Wire) -> Result<Vec<u8>, CodecError> {
     let mut bytes = codec::encode(STATE, wire)?;
     let last_fields = [

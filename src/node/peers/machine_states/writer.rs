@@ -1,8 +1,10 @@
 //! Writes the states of this machine and of those that boot from this node, whenever they change.
 //!
-//! [`StateWriter`] reads `settings`, `settings_problem`, `release`, `held`, `phase`, `configured`, `step`, `offer`, `fetched` and `lazy` for
-//! this machine, `boots` and `rollouts` for the others, `contradicted` and `faults`. It writes no subject. The
-//! swarm renews this machine's record.
+//! [`StateWriter`] reads `settings`, `settings_problem`, `release`, `held`, `phase`, `configured`, `step`, `offer`, `fetched` and
+//! `lazy` for this machine, `boots` and `rollouts` for other machines, `contradicted` and `faults`. It writes no subject (state
+//! that the node's tasks share). The swarm renews this machine's record.
+//!
+//! `contradicted` changes when another node writes this machine's state. A *clone* is another node with this MAC address.
 
 use std::collections::{BTreeMap, HashSet};
 use std::sync::Arc;
@@ -34,7 +36,7 @@ const RECOVERY_TIMEOUT: Duration = Duration::from_secs(3);
 const COLLECT: Duration = Duration::from_millis(300);
 /// How often a node checks the uptime in its state.
 const CHECK_UPTIME: Duration = Duration::from_secs(3600);
-/// The age at which it rewrites its state. The swarm would renew it later, with the old uptime.
+/// The age at which a node rewrites its own state. The swarm would renew the record later, with the old uptime.
 const REWRITE: Duration = Duration::from_secs(MAX_AGE.as_secs() / 3);
 
 pub(crate) struct StateWriter {

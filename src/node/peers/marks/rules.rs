@@ -62,7 +62,8 @@ impl EndedMarks {
         inactive
     }
 
-    /// Notes that the node stops while the nodes with these names run. Those that are marked are being switched off.
+    /// Notes that this node stops while the nodes named in `others` run. The open marks become doubted, unless each of
+    /// those nodes has an open mark itself, and so is being switched off.
     pub(super) fn leave(&mut self, marks: &Generations, others: &[String]) {
         let open = self.open(marks);
         if others.iter().any(|name| !open.contains_key(name)) {

@@ -20,7 +20,7 @@ const IPV4_HEADERS: u32 = 52;
 /// The IPv6 and TCP headers of a segment, with timestamps.
 const IPV6_HEADERS: u32 = 72;
 
-/// A target that a node of every release refuses with a short text, and without an event.
+/// An HTTP path that a node of every release refuses with a short text, and without an event.
 const NO_BLOB: &str = "/blob/none";
 
 async fn connect(to: SocketAddr) -> Option<TcpStream> {

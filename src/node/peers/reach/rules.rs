@@ -7,7 +7,7 @@ use fabric::swarm::MemberInfo;
 use fleet::facts::Obstacle;
 use ipnet::Ipv4Net;
 
-/// First and longest pause between tests that pass. It doubles: a firewall starts with the system, or with a change.
+/// First and longest pause between tests that pass. It doubles, because a firewall appears at a boot or after a change.
 const PAUSES: (Duration, Duration) = (Duration::from_secs(10), Duration::from_secs(300));
 /// Pause after a failure that is not reported yet.
 const CONFIRM_PAUSE: Duration = Duration::from_secs(4);
@@ -55,7 +55,7 @@ pub(super) struct Tests {
     failures: u32,
     /// Whether the last test has passed.
     pub(super) has_passed: bool,
-    /// What is reported.
+    /// The obstacle that this node reports, once enough tests in a row have failed.
     pub(super) obstacle: Option<Obstacle>,
 }
 

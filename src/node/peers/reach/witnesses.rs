@@ -46,7 +46,7 @@ impl Contents for Reports {
     }
 }
 
-/// The start of a record, which is always empty. Nodes of 0.6.0 read the verdicts after it.
+/// The first field of a record: a list that is always empty. Nodes of 0.6.0 read the verdicts after it.
 type Unused = Vec<(NodeId, Obstacle)>;
 
 /// The verdicts in a record. Each obstacle is encoded apart, so that a reader can skip one that it does not know.
@@ -75,7 +75,7 @@ pub(super) fn decode(bytes: &[u8]) -> Vec<ReachReport> {
 pub(super) struct Suspicion {
     /// The worst obstacle that a tester has found.
     pub(super) obstacle: Obstacle,
-    /// The nodes that have found one as bad.
+    /// The nodes that have found an equally bad obstacle.
     witnesses: Vec<NodeId>,
     /// How many nodes have found none, or a lesser one.
     passes: usize,

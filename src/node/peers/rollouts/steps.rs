@@ -1,4 +1,4 @@
-//! Keeps the steps of all machines up to date. A changed state costs the work for that one machine.
+//! Keeps the *steps* of all machines, their progress in rollouts, up to date. A changed state causes work for that machine only.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -13,7 +13,7 @@ use tokio::time::Instant;
 use crate::peers::machine_states::{self, KnownState, Rank, States};
 use crate::tables::{RecordSubscription, Topic};
 
-/// Longest time for which the reader trusts the news alone. The table drops records without notice.
+/// Longest time for which the reader relies on newly arrived records alone. The swarm's table drops records without notice.
 const REVIEW: Duration = Duration::from_secs(60);
 
 /// The newest state of a machine, as far as rollouts need it.
@@ -30,7 +30,7 @@ impl NewestState {
         Self { rank: known.rank(), step: known.state.step, is_own: false }
     }
 
-    /// Returns what counts of it for the machine `mac`. `before` has counted so far.
+    /// Returns the step that counts for the machine `mac`, confirmed if its own node wrote it. `before` is the previous result.
     fn report(&mut self, mac: Mac, nodes: &[MemberInfo], before: Option<Report>) -> Report {
         self.is_own = is_node_of(self.rank.author, mac, nodes);
         if self.is_own {

@@ -1,7 +1,7 @@
 //! Decides when a node has its upload speed measured, and whether the measurements show that it is slow.
 //!
-//! A low rate alone proves nothing: the client may be slow, or all links are. So witnesses compare the node with
-//! other nodes, and all that leaves its interface counts for it, because a crowd or a job may share the link.
+//! A low rate alone proves nothing: the client may be slow, or all links are. So nearby nodes, the *witnesses*, compare the node
+//! with other nodes. All that leaves its interface counts in its favour, because many clients or a job may share the link.
 
 use std::time::{Duration, Instant};
 
@@ -39,7 +39,7 @@ impl Load {
         self.is_starved || self.received >= FAST_ENOUGH
     }
 
-    /// Returns the worst case of two seconds.
+    /// Combines two measurements into the maximum of each field.
     pub(super) fn peak(self, other: Self) -> Self {
         Self {
             sent: self.sent.max(other.sent),

@@ -1,6 +1,6 @@
-//! Measures for another node how fast it sends, and how fast others do.
+//! Acts as a *witness*: at the request of another node, the *asker*, measures how fast the asker and further nodes send.
 //!
-//! It downloads only from members of its own subnet and rack, for one of them at a time.
+//! A witness downloads only from members of its own subnet and rack, and serves one asker at a time.
 
 use std::net::{IpAddr, SocketAddr};
 use std::sync::Arc;

@@ -1,9 +1,9 @@
-//! Lets the node of an open fabric learn that the others have closed it while it was off or cut off.
+//! Lets a node learn that its open fabric was *closed*, that is restricted to members, while the node was off or cut off.
 //!
-//! Members no longer speak its protocol, so it asks over HTTP for the signed head that has closed the fabric. Without
-//! that it would go on giving the roots to everybody.
+//! Members do not speak the open swarm's protocol, so the node asks over HTTP for the signed head that has closed the fabric.
+//! Without that head, the node would keep serving the roots to everybody.
 //!
-//! [`ClosingWatch`] reads `members`. It writes no subject.
+//! [`ClosingWatch`] reads `members`. It writes no subject (state that the node's tasks share).
 
 use std::collections::BTreeSet;
 use std::net::{IpAddr, SocketAddr};

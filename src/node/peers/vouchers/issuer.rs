@@ -1,6 +1,7 @@
 //! Answers the requests of machines for vouchers.
 //!
-//! [`Issuer`] reads `services`, the heads, the swarm's members and the sightings. It writes no subject.
+//! [`Issuer`] reads `services`, the heads, the swarm's members and the *sightings*: records that a node has seen a machine boot.
+//! It writes no subject (state that the node's tasks share).
 
 use std::collections::BTreeMap;
 use std::io::ErrorKind;

@@ -3,7 +3,8 @@
 //! A node that has the admission key vouches for its own machine, as one with a store on a disk does at its start.
 //! Any other node asks members.
 //!
-//! [`VoucherClient`] reads `heads` and `refusers`. It writes no subject.
+//! [`VoucherClient`] reads `heads` and `refusers`, the addresses of nodes that have refused to admit this node.
+//! It writes no subject (state that the node's tasks share).
 
 use std::collections::BTreeSet;
 use std::io;
@@ -62,7 +63,7 @@ impl Applicant {
     /// Adds a voucher to the `heads` of a starting node, if it can get one. Returns whether a member of a closed fabric
     /// has answered.
     ///
-    /// The node must not have bound the port of its swarm yet: members take that for its previous boot.
+    /// The node must not have bound its swarm port yet: members take an open port as a sign that the previous boot still runs.
     pub(crate) async fn at_start(&self, heads: &mut Heads, peers: &[IpAddr]) -> bool {
         let stored = std::fs::read(&self.file).ok();
         for voucher in self.vouch_for_itself(heads).into_iter().chain(stored) {
