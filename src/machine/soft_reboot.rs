@@ -23,9 +23,9 @@ use crate::first_stage::each_entry;
 
 /// Where systemd looks for the next root.
 const NEXT_ROOT: &str = "/run/nextroot";
-/// Exists in each first stage. 0.6.0 soft-reboots into none without it.
+/// A marker file in each first stage. bootfabric 0.6.0 soft-reboots only into a first stage that contains it.
 pub const SUPPORTED: &str = "etc/bootfabric/soft-reboot";
-/// Exists in each first stage. While a volume is active, 0.6.0 soft-reboots into none without it.
+/// A second marker file in each first stage. bootfabric 0.6.0 requires it for a soft reboot while a volume is active.
 pub const KEEPS_DEVICES: &str = "etc/bootfabric/soft-reboot-devices";
 /// Where the first stage finds the previous state directory. The mount point stays until the hand-over.
 pub const PASSED_STATE: &str = "/passed/state";
@@ -64,7 +64,7 @@ pub(crate) fn boot_id(state: &Path) -> io::Result<String> {
 /// Makes `next` the root of the next soft reboot. `state` is the state directory.
 ///
 /// # Errors
-/// If there is such a root already, which stays, or this one cannot be made. Nothing is left of it then.
+/// If a next root already exists, which is left alone. Also if the new root cannot be made, which is then removed.
 pub fn prepare(state: &Path, next: &Next<'_>) -> anyhow::Result<()> {
     let root = Path::new(NEXT_ROOT);
     // If the root is ours, an earlier soft reboot may have failed, and another one would end the same way.
@@ -109,7 +109,8 @@ fn fill(root: &Path, state: &Path, next: &Next<'_>) -> anyhow::Result<()> {
     Ok(())
 }
 
-/// Writes the first stage into the empty directory `root`, with the key, the step, and what systemd requires of a root.
+/// Unpacks the first stage into the empty directory `root`.
+/// Adds the node's key, the machine's step in a rollout, and the files that systemd requires of a root.
 fn write_root(root: &Path, carried: Carried<'_>) -> anyhow::Result<()> {
     unpack(carried.first_stage, root).context("cannot unpack the first stage")?;
     symlink("../init", root.join("sbin/init"))?;

@@ -15,6 +15,9 @@
 //! [`apply_with`] compares the plan with the root and writes only the difference. It saves the original of each path, and
 //! restores it when the path is no longer configured. Nothing depends on the distribution except
 //! `distributions.toml`. `docs/internals/configure.md` explains why.
+//!
+//! A `System` is the configuration of one machine's operating system. A `Node` is a filesystem node: the file, link or
+//! directory at a path, or nothing.
 
 mod accounts;
 mod distribution;
@@ -241,7 +244,7 @@ impl Root {
 /// If the originals cannot be saved. Nothing is changed in that case.
 pub fn apply_with(system: &System, root: &Root, options: &Options) -> io::Result<Applied> {
     let _lock = root.lock()?;
-    // Lock only on systems that have such programs.
+    // Lock the user database only if its lock file exists, which shows that the system has programs that use it.
     let users = root.root.change(USERS_LOCK).ok();
     let may_change_users = users.as_ref().is_none_or(lock_users);
     let mut backup = root.backup()?;
@@ -258,6 +261,7 @@ pub fn apply_with(system: &System, root: &Root, options: &Options) -> io::Result
     if lacks_users {
         return Err(io::Error::other(problems.join("; ")));
     }
+    // Build `next`, the backup after this change: the original of each path that is still configured.
     let mut next = Backup::default();
     let mut saved: usize = backup.nodes.values().map(|original| size(&original.node)).sum();
     for (path, wanted) in &nodes {
@@ -319,6 +323,7 @@ pub fn apply_with(system: &System, root: &Root, options: &Options) -> io::Result
     let mut untouched = expected.same_as(&options.written);
     untouched.retain(|path| !options.repairs || drift::may_differ(system, path));
     let mut writer = Writer { applied, notes, untouched };
+    // Restore the originals of the paths that have left the configuration, children before their parents.
     let dropped = backup.nodes.iter().filter(|(path, _)| !next.nodes.contains_key(*path));
     for (path, before) in dropped.collect::<Vec<_>>().into_iter().rev() {
         if before.only_if.as_ref().is_some_and(|node| root.node(path).ok().as_ref() != Some(node)) {

@@ -7,9 +7,9 @@ use std::fmt;
 /// A command of PID 1.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum AgentCommand<'a> {
-    /// Report the size of the arriving root.
+    /// Report the size of the root that is being downloaded.
     ListRoot,
-    /// Unpack the arriving root into this empty directory.
+    /// Unpack the root into this empty directory while it downloads.
     Fill(&'a str),
     /// Delete the root's blob. Safe to repeat.
     DropRoot,
@@ -17,7 +17,7 @@ pub enum AgentCommand<'a> {
     ShareRoot,
     /// Apply the configuration to the system below this directory.
     Configure(&'a str),
-    /// Make this directory the root. The path means something else afterwards.
+    /// Chroot into this directory. Afterwards the node resolves all paths in the new root.
     Enter(&'a str),
 }
 

@@ -49,7 +49,7 @@ pub fn serial_console(arch: Arch) -> &'static str {
     }
 }
 
-/// Returns the architecture that a DHCP class reveals. That of iPXE under UEFI reveals none.
+/// Returns the architecture that a DHCP client class reveals. The class of iPXE under UEFI reveals none.
 pub fn of_class(class: ClientClass) -> Option<Arch> {
     match class {
         ClientClass::BiosPxe | ClientClass::BiosIpxe => Some(Arch::X86_64),

@@ -1,6 +1,6 @@
 //! The log of a failed boot: the end of the kernel's log, which has the messages of the first stage too.
 //!
-//! It travels in the query of the request that reports the failure.
+//! The machine sends the log, compressed and in base64, as the query string of the HTTP request that reports the failure.
 
 use base64::Engine;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD;
@@ -32,7 +32,7 @@ pub fn start_of_crash(lines: &[String]) -> Option<usize> {
 
 /// Returns the log of a crash without the secrets that can be recognised.
 ///
-/// A log that `is_public` also lacks all before the crash, which tells what users did, and the kernel's addresses.
+/// With `is_public`, also removes the kernel's addresses, and the lines before the crash, which reveal what users did.
 pub fn of_crash(lines: &[String], is_public: bool) -> Vec<String> {
     let mut redactor = Redactor::default();
     redactor.add_command_lines(&lines.join("\n"));

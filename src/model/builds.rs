@@ -1,9 +1,12 @@
-//! Resolves a version's name to its builds. Operators who are out of contact can give one name to two builds.
+//! Resolves a version's name to its builds. Two operators who do not see each other's heads can give one name to two builds.
+//!
+//! A build is one `Release`, the signed description of an image's blobs. In a conflict one head wins, and the other is "lost".
 //!
 //! `NAME@VERSION` is the build whose head is in force. Each build is also `NAME@VERSION+ID`, with the start of its id.
-//! The head of a rollout, of the configuration and of an order says which build its signer meant.
+//! The head of a rollout, of the configuration or of a one-time boot (a "decision") records which build its signer meant.
 //!
-//! `bootfabric upgrade` gives a version a second head, its [`Twin`], for the build with another program.
+//! `bootfabric upgrade` gives a version a second head, its [`Twin`], for a build that has another bootfabric program.
+//! This has nothing to do with the twin of the lab.
 
 use fabric::heads::{Heads, KnownHead};
 use fabric::id::{Hash, ObjectId};
@@ -14,15 +17,16 @@ use crate::names::version_of;
 /// Digits of a release's id that tell builds apart.
 const DIGITS: usize = 8;
 
-/// Ends the version of a new build until `bootfabric upgrade` gives it the name of the old one.
+/// The suffix of a new build's version, until `bootfabric upgrade` gives that build the name of the old one.
 pub const ON_TRIAL: &str = "+upgraded";
 
-/// Begins the note in the head of a build that an upgrade has replaced. A build that has lost a conflict has such a name too.
+/// The prefix of the note in the head of a build that an upgrade has replaced.
+/// The name `VERSION+ID` alone does not identify such a build, because a build that has lost a conflict has that name too.
 pub const REPLACED: &str = "replaced ";
 
 /// Another build of a version, which differs only in its program. Listings leave it out.
 ///
-/// A new build is called [`on_trial`], for all architectures alike. The build that it has replaced is called by its
+/// A new build has the name from [`on_trial`], for all architectures alike. The build that it has replaced is called by its
 /// [`exact`] version, so that a decision which still names that build finds it.
 #[derive(Debug, Clone, Copy)]
 pub struct Twin<'a> {
@@ -84,7 +88,7 @@ pub enum BuildLookup {
     Release(ObjectId),
     /// An operator has removed the build. Its name may now be that of another build.
     Removed,
-    /// Another build has its name, and this table has not received its head yet.
+    /// Another build has the name, and the head of the wanted build has not arrived here yet.
     NotReceived,
 }
 

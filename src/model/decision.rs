@@ -27,17 +27,17 @@ pub enum Decision<'a> {
         /// The architecture.
         arch: &'a str,
     },
-    /// This image is foreign.
+    /// This image is a third-party image.
     Foreign(&'a str),
     /// The rollout of this group.
     Rollout(&'a str),
-    /// How many versions of this image stay; without one, of all images.
+    /// How many versions of this image are kept. `None` applies to all images.
     Retention(Option<&'a str>),
     /// The mark of this machine.
     Mark(&'a str),
-    /// The order for this machine to boot once.
+    /// A one-time boot of this machine.
     Order(&'a str),
-    /// The node that has this name.
+    /// A node is admitted as the member with this name.
     Member(&'a str),
     /// This part of the admission key, or this revocation of vouchers.
     Admission(&'a str),

@@ -54,7 +54,7 @@ impl Drift {
         self.named.is_empty() && self.more == 0
     }
 
-    /// Counts the last named entry instead. Returns false if none is named.
+    /// Drops the last named entry, and counts it in `more`. Returns false if none is named.
     pub fn shorten(&mut self) -> bool {
         let has_named = self.named.pop().is_some();
         self.more = self.more.saturating_add(has_named.into());

@@ -119,7 +119,7 @@ pub enum Event {
         /// Whether a change takes effect only after a reboot.
         needs_reboot: bool,
     },
-    /// This machine returns to the entries that it had before a change, because the change has cut it off.
+    /// This machine rolls back entries of a configuration change, because the change has cut it off from the network.
     ConfigUndone {
         /// Generation of the settings with the change.
         generation: u64,
@@ -250,7 +250,7 @@ pub enum Event {
     },
     /// This node finds nothing wrong with its own network any more.
     CanServe,
-    /// The other nodes would lack something without this operator's node.
+    /// The node on an operator's computer must keep running, because the other nodes would lack something without it.
     Needed {
         /// What the other nodes would lack.
         reasons: Vec<String>,
@@ -594,11 +594,11 @@ pub enum Event {
     },
     /// The versions on this machine's disk have changed, or the node has read them for the first time.
     DiskVersions {
-        /// The release that the disk starts.
+        /// The release that the disk boots.
         chosen: String,
         /// The disk's other release; empty if it has none.
         spare: String,
-        /// Whether the next start uses the other one.
+        /// Whether the next boot uses `spare`.
         trial: bool,
     },
     /// The node gives UEFI firmware the signed image of a release.
@@ -608,7 +608,7 @@ pub enum Event {
         /// Id of the release.
         release: String,
     },
-    /// The shim of a foreign image, which firmware has started without iPXE, requests its GRUB.
+    /// The shim of a third-party image, which firmware has started without iPXE, requests its GRUB.
     ForeignShimStarted {
         /// The address of the machine.
         client: Ipv4Addr,

@@ -1,6 +1,6 @@
 //! Third-party ("foreign") images, such as installers: machines boot them unchanged, and they run no node.
 //!
-//! A foreign image is an ordinary release, so programs that do not know it still list, keep and back it up:
+//! Such an image is an ordinary release, so versions of bootfabric without this feature still list, keep and back it up:
 //!
 //! | part of the release | holds |
 //! |---|---|
@@ -34,7 +34,7 @@ use crate::names::split;
 pub const MARK: &str = "foreign";
 /// The image that stands for a machine's own disk, unless an operator has built one with this name.
 pub const LOCAL_DISK: &str = "local-disk";
-/// The route of the boot script that only nodes which know foreign images have.
+/// An HTTP route for the boot script that exists only on nodes which support foreign images.
 pub const FORWARDED: &str = "boot/forwarded";
 /// The last line that the boot script prints.
 pub const STARTING: &str = "bootfabric: starting it";
@@ -52,8 +52,8 @@ pub struct Manifest {
     pub uefi: Option<Start>,
     /// The bytes of each file within the root's blob.
     pub files: BTreeMap<String, Range<u64>>,
-    /// Links to a directory above them, each with the name of that directory. They follow the other fields, if there
-    /// are any.
+    /// Symbolic links that point to a directory above them, each with the name of that directory.
+    /// `encode` appends the links after the other fields, and only if there are any.
     #[serde(skip)]
     pub links: BTreeMap<String, String>,
 }

@@ -8,6 +8,8 @@
 //! | [`policy`] | who admits machines |
 //! | [`voucher`] | the messages with which a machine gets a voucher |
 //!
+//! "The list" means the machines that the configuration lists with a UUID. With `admit = "listed"`, members give them their keys.
+//!
 //! Holds rules only. `machine::identity` talks to the TPM and the firmware.
 
 pub mod admission;
@@ -30,7 +32,7 @@ pub const IDENTITY_ROUTE: &str = "identity";
 /// The stage of a machine that waits to be admitted, and the phase under which it reports that.
 pub const WAITING: &str = "waiting";
 
-/// The end of the member names that the list admits.
+/// The suffix of the name of each member that is admitted by the list.
 pub const LISTED: &str = ".listed";
 /// Longest problem (bytes): an [`Identity`] must fit into a record.
 const MAX_PROBLEM: usize = 190;
@@ -85,7 +87,7 @@ impl KeepIdentity {
         if self == Self::Auto { String::new() } else { format!("bootfabric.keep-identity={}", self.word()) }
     }
 
-    /// Puts that argument before those of the configuration, which take precedence.
+    /// Prepends the kernel argument for this choice to the configuration's `arguments`, which take precedence.
     pub fn before(self, arguments: &str) -> String {
         format!("{} {arguments}", self.argument()).trim().to_owned()
     }
@@ -158,7 +160,7 @@ pub struct Identity {
 }
 
 impl Identity {
-    /// Makes the words of another machine safe to print, and short enough for a record.
+    /// Makes the texts that another machine has sent safe to print, and short enough for a record.
     #[must_use]
     pub fn sanitized(self) -> Self {
         Self {

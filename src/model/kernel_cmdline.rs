@@ -1,7 +1,9 @@
-//! Parses the kernel command line, and formats the epoch and the peers for those who write it.
+//! Parses and checks the kernel command line, and formats the arguments for a machine's address families and first peers.
 //!
 //! Owns the `bootfabric.*` keys (`docs/02-images/10-kernel-arguments.md`). A wrong value is an error here; a missing one is an
-//! error of the phase that needs it. The trust root can never be a key: nothing authenticates the line.
+//! error of the boot phase that needs it. No argument may ever set the trust root, because nothing authenticates the line.
+//!
+//! The "first peers" are the nodes that a booting machine contacts first. The "epoch" grows as operators sign heads.
 
 pub mod disk;
 pub mod installed;
@@ -151,7 +153,7 @@ impl KernelCmdline {
         ipv4.chain(self.peers6.iter().copied().map(IpAddr::V6)).collect()
     }
 
-    /// Returns the argument, if there is one, for which init must wait for the whole root.
+    /// Names the argument, if any, that makes init wait until the whole root is downloaded.
     pub fn needs_whole_root(&self) -> Option<&'static str> {
         let reasons = [
             (self.lazy == Some(false), "`bootfabric.lazy=no`"),
@@ -253,7 +255,7 @@ impl Parsed {
             "keep-identity" => {
                 line.keep_identity = KeepIdentity::from_word(required(value)?).ok_or(ValueError::Keep)?;
             }
-            // For the agent.
+            // Known keys that other code reads from the line itself.
             "unpacked" | "sealed" | "not-enrolled" => {}
             "break" => line.breaks = breaks(required(value)?),
             "name" => line.name = Some(node_name(required(value)?)?),

@@ -1,7 +1,7 @@
 //! What a kernel can do, as far as booting needs it, and the [root modes](modes) that follow from that.
 //!
-//! The builder takes it from the kernel's configuration and modules, and stores it in the first stage. What is not
-//! known counts as present.
+//! The image builder reads the features from the kernel's configuration and modules, and stores them in the first stage.
+//! A feature whose state is unknown counts as present.
 
 pub mod modes;
 
@@ -81,7 +81,7 @@ impl Features {
     /// file or built in: a distribution may put some into another package.
     pub fn new(version: &str, config: Option<&str>, has_module: impl Fn(&str) -> bool) -> Self {
         let options: BTreeMap<&str, &str> = config.unwrap_or_default().lines().filter_map(option).collect();
-        // A whole configuration omits the options that cannot be chosen. A fragment says nothing about those it omits.
+        // `CONFIG_MMU` marks a complete configuration, in which an omitted option is off. In a fragment it is unknown.
         let omitted = options.contains_key("MMU").then_some("n");
         let value = |name: &str| options.get(name).copied().or(omitted);
         let basic = BASIC.iter().filter(|name| value(name).is_some_and(|value| value != "y"));

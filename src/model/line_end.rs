@@ -28,7 +28,7 @@ pub fn check_quotes(text: &str) -> Result<(), String> {
 
 /// Returns the arguments before `--` or before one with an open quote, so that others can follow them.
 ///
-/// Signed configurations and releases may have either.
+/// Configurations and releases that are already signed may contain `--` or an open quote.
 pub fn appendable(text: &str) -> String {
     words(text).take_while(|word| !is_end_marker(word) && !is_open(word)).collect::<Vec<_>>().join(" ")
 }

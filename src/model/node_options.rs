@@ -37,7 +37,8 @@ pub enum DhcpMode {
 }
 
 impl DhcpMode {
-    /// Describes what clients get. `may_assign` is whether the node is in a subnet of the fabric, and has not yielded.
+    /// Describes what DHCP clients get.
+    /// `may_assign` is whether the node is in a subnet of the fabric, and has not yielded to another DHCP server.
     pub fn describe(self, may_assign: bool) -> &'static str {
         match self {
             Self::Auto if may_assign => "gives addresses and boot files while no other DHCP server answers",
@@ -92,7 +93,7 @@ pub struct NodeConfig {
     pub state: PathBuf,
     /// Directory of the store.
     pub store: PathBuf,
-    /// First peers.
+    /// The IPv4 addresses of the nodes to contact first, through which this node finds the others.
     pub first_peers: Vec<Ipv4Addr>,
     /// First peers with IPv6 addresses. Programs without IPv6 could not read them in the same list.
     #[serde(default)]
@@ -109,7 +110,7 @@ pub struct NodeConfig {
     pub dhcp: DhcpMode,
     /// Port of the HTTP service; the default is that of the settings.
     pub http_port: Option<u16>,
-    /// Port of the swarm, likewise.
+    /// Port of the swarm; the default is that of the settings.
     pub swarm_port: Option<u16>,
     /// Limits that the operator set.
     #[serde(default)]

@@ -2,7 +2,7 @@
 //!
 //! The new udev gets no event of their activation, and its rules rely on the database instead: without an entry, a
 //! volume is not ready (`10-dm.rules` of LVM), and an array is not scanned for volume groups (`69-dm-lvm.rules`). An
-//! initrd passes on the same entries, by udev's option `db_persist`. That mark does not decide here, because some
+//! initrd passes on the same entries, by udev's option `db_persist`. This module ignores that flag, because some
 //! distributions set it only in their initrd.
 //!
 //! The rest of `/run` must go. With `/run/lvm`, LVM would not activate the volumes that the shutdown has deactivated.

@@ -1,4 +1,4 @@
-//! Finds what a soft reboot could not bring into effect, because the running kernel keeps it.
+//! Finds the obstacles to a soft reboot, such as changes that take effect only when the kernel restarts.
 
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
@@ -119,7 +119,7 @@ pub(super) fn check_roots(old: &Excerpt, new: &Excerpt) -> anyhow::Result<()> {
 /// Returns the hashes of the modules, the firmware and the microcode in a first stage.
 fn drivers(first_stage: &Path) -> anyhow::Result<BTreeMap<PathBuf, blake3::Hash>> {
     let mut hashes = BTreeMap::new();
-    // Even an empty one counts, because no microcode is loaded later.
+    // Hash the microcode even if it is empty: unlike a new driver, new microcode is not loaded later.
     hashes.insert(microcode::DIRECTORY.into(), blake3::hash(&microcode::read(first_stage)?));
     each_entry(first_stage, |name, _, content| {
         let is_module = name.starts_with("lib/modules") && name.extension().is_some_and(|end| end == "ko");

@@ -1,4 +1,5 @@
-//! Users and groups: lines of `/etc/passwd`, `/etc/group`, `/etc/shadow` and `/etc/gshadow` (passwd(5), group(5)).
+//! Computes the lines of `/etc/passwd`, `/etc/group`, `/etc/shadow` and `/etc/gshadow` for the configured users and groups,
+//! and allocates their IDs (passwd(5), group(5)). A line is "ours" if bootfabric has written it.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -16,7 +17,7 @@ pub(super) const GSHADOW: &str = "/etc/gshadow";
 const FIRST_ID: u32 = 10_000;
 /// Highest automatically assigned ID (Debian Policy section 9.2.2).
 const LAST_ID: u32 = 59_999;
-/// The remedy for an ID of the image.
+/// The advice in the error for an account whose ID in the image differs from the configured one.
 const OTHER_ID: &str = "`image build --ids-from` takes the IDs of an earlier version";
 /// The shell of a new user, if the image has it.
 pub(super) const SHELL: &str = "/bin/bash";
@@ -29,6 +30,7 @@ pub(super) const USERS: Format =
 /// Format of the group files. Members that somebody else has added are kept.
 pub(super) const GROUPS: Format = Format { key, without: without_members };
 
+/// Removes the members that we added from the group line `found`. Returns `None` if we added the whole group.
 fn without_members(found: &str, ours: &Line) -> Option<String> {
     let before = members(ours.before.as_deref()?);
     let added: Vec<&str> = members(&ours.now).into_iter().filter(|member| !before.contains(member)).collect();
@@ -43,8 +45,8 @@ pub(super) fn members(line: &str) -> Vec<&str> {
     list.split(',').filter(|member| !member.is_empty()).collect()
 }
 
-/// The four files as they are without the configuration. `passwd` and `group` go on with the accounts of other sources;
-/// a change of such an account adds its line to the file, with the same ID.
+/// The four files as they are without the configuration. The accounts of other sources are appended to `passwd` and `group`.
+/// A change of such an account adds its line to the file, with the same ID.
 #[derive(Debug, Clone, Default)]
 pub(super) struct Texts<'a> {
     pub(super) passwd: &'a str,
@@ -67,7 +69,7 @@ pub(super) struct Lines {
     pub(super) gshadow: BTreeMap<String, String>,
     /// Members of our groups whom somebody else has added.
     pub(super) others: BTreeMap<String, Vec<String>>,
-    /// Users, each with a group of theirs that no text has.
+    /// Pairs of a user and one of the user's groups that is neither configured nor in `Texts::group`.
     pub(super) unknown_groups: Vec<(String, String)>,
 }
 
@@ -99,7 +101,7 @@ pub(super) fn id_of_name(name: &str) -> u32 {
     FIRST_ID + hash % (LAST_ID - FIRST_ID + 1)
 }
 
-/// Allocates UIDs and GIDs.
+/// Allocates UIDs or GIDs. The set holds the IDs that are in use.
 struct Ids(BTreeSet<u32>);
 
 impl Ids {
@@ -120,8 +122,8 @@ impl Ids {
     }
 }
 
-/// Returns the lines that users and groups of `system` need. `earlier` are the lines that were written before, so that
-/// IDs stay the same.
+/// Returns the lines that the users and groups of `system` need.
+/// `earlier` holds the lines written before to `/etc/passwd` and to `/etc/group`, so that IDs stay the same.
 pub(super) fn lines(
     system: &System,
     texts: &Texts<'_>,

@@ -1,6 +1,7 @@
 //! Notices the files and accounts that somebody has changed since the configuration was applied. Changes nothing.
 //!
-//! The plan that [`apply_with`](super::apply_with) has carried out says what to expect. `live::drift` compares what is not a file.
+//! The expected state comes from the plan that [`apply_with`](super::apply_with) has carried out.
+//! `live::drift` checks the settings that are not files. A `Node` is a filesystem node, such as a file or a link.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::io;
@@ -27,14 +28,14 @@ const MAX_COMPARED: usize = 64 << 10;
 const MAX_LINES: usize = 30;
 const MAX_WIDTH: usize = 160;
 
-/// A hash of the plan of each path that was written. A successor process reads them.
+/// A hash of the planned state of each path that was written. The next agent reads these after a handover.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Fingerprints {
     paths: BTreeMap<String, Hash>,
     pub(super) hosts: Option<SettledHosts>,
 }
 
-/// What the paths of an applied plan must go on having.
+/// The state that each path of an applied plan must keep.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Expected {
     paths: BTreeMap<String, Expectation>,
@@ -44,7 +45,7 @@ pub struct Expected {
 #[derive(Debug, Clone, PartialEq, Eq)]
 enum Expectation {
     Whole(Wanted),
-    /// Some lines, with this hash. Users may change parts of theirs, so only a new plan can judge the file.
+    /// Only some lines are configured, with this hash. Users may edit parts of their lines, so checking needs a new plan.
     Lines(Hash),
 }
 
@@ -102,7 +103,7 @@ fn unit_at(system: &System, path: &str) -> Option<String> {
     (is_unit && !system.files.contains_key(path)).then(|| format!("unit {name}"))
 }
 
-/// What changes with each write, `chmod` and `chown` of a path; `None` if there is nothing.
+/// The inode, size and ctime (s, ns) of a path, which reveal each write, `chmod` and `chown`. `None` if the path is missing.
 type Stamp = Option<(u64, u64, i64, i64)>;
 
 /// A path, and the result of its last comparison.

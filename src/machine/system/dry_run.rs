@@ -1,7 +1,8 @@
-//! Tries systems on an image, for `config check`.
+//! Checks a machine's configuration (a `System`) against an image without booting it, for `config check`.
 //!
-//! The code that configures a machine plans its changes on an excerpt of the root, and reports what it could not do.
-//! The modules below add what fails only later.
+//! The planner that configures real machines runs on an excerpt, a few unpacked directories of the root, and reports problems.
+//! The modules below add the problems that would appear only on the running machine.
+//! A finding goes into `faults` (cannot work), `doubts` (works only if a package installs what is missing) or `notes` (warnings).
 //!
 //! | module | checks |
 //! |---|---|

@@ -1,7 +1,7 @@
 //! Asks a running system whether the configuration has taken effect.
 //!
-//! The plan lists the questions. Each is repeated until the system agrees, and then not before the next change.
-//! One task asks them; it ends with the [`Inquiry`].
+//! A question is one such check, and the plan lists them. A round runs all open questions once. A question stays open until
+//! it passes, and runs again only after the next change. The rounds run in one task, which ends with the [`Inquiry`].
 
 mod accounts;
 mod cloud_init;
@@ -25,7 +25,7 @@ use super::name_service::Database;
 const TIMEOUT: Duration = Duration::from_secs(30);
 /// The round from which a disagreement is a problem. Before that, a service may still be restarting.
 const REPORTING_ROUND: u32 = 3;
-/// The last round of a question that needs no answer, after about three minutes.
+/// The last round, after about three minutes, for a question that is still open but reports no problem.
 const LAST_OPTIONAL_ROUND: u32 = 8;
 /// The pause between rounds while the system boots, and how many of those rounds do not count.
 const BOOT_PAUSE: Duration = Duration::from_secs(5);
@@ -62,7 +62,7 @@ pub(super) struct Lookup {
     pub(super) known: String,
     /// The accounts that the services must have, each with the field and the reason to report otherwise.
     pub(super) required: BTreeMap<String, (String, String)>,
-    /// Local accounts that give way if a service has their name.
+    /// Local accounts that a directory service's account of the same name replaces.
     pub(super) optional: BTreeSet<String>,
 }
 
@@ -180,6 +180,7 @@ impl Inquiry {
         self.open.iter().filter_map(|(_, answer)| answer.as_ref())
     }
 
+    /// Whether enough rounds have passed for a disagreement to count as a problem.
     fn reports(&self) -> bool {
         self.rounds >= REPORTING_ROUND
     }

@@ -107,7 +107,7 @@ impl Changed {
         }
     }
 
-    /// Returns a record that is valid both before and after these changes replace the `old` ones.
+    /// Merges these changes with the `old` ones, so that `undo` works both before and after the file is rewritten.
     pub(super) fn during(&self, old: &Self) -> Self {
         let mut both = self.clone();
         for (key, old) in &old.lines {

@@ -42,7 +42,7 @@ pub use restarts::restarts;
 pub use runner::Runner;
 pub use systemd::{failed_units, is_booting};
 
-/// The services that read a file of ours, by their names in different distributions.
+/// Files that bootfabric writes, each with the names that the service which reads it has in different distributions.
 const SERVICES: [(&str, &[&str]); 3] = [
     (TIMESYNCD, &["systemd-timesyncd.service"]),
     (RESOLVED, &["systemd-resolved.service"]),
@@ -55,7 +55,7 @@ pub(super) const RESTRICTED_CHRONY: &str = "chronyd-restricted.service";
 /// Timeout for one program.
 const TIMEOUT: Duration = Duration::from_secs(90);
 
-/// What a configuration says about units. A successor process reads it.
+/// What a configuration says about units. The next agent reads this after a handover.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 struct Units {
     /// The units that are enabled, or have a text.
@@ -136,6 +136,7 @@ impl SystemChange<'_> {
         );
         actions.extend(self.for_states());
         actions.extend(self.restarts(&has_unit).map(Action::TryRestart));
+        // Drop the actions that another action covers or contradicts, and those that cannot apply to their unit.
         let is_needless = |action: &Action| match action {
             Action::Start(unit) | Action::TryRestart(unit)
                 if actions.contains(&Action::Restart(unit.clone())) =>
@@ -243,7 +244,7 @@ fn mounts(system: &System, known: &Persistent) -> Vec<Action> {
     mounts.chain(now.swap_not_in(known).map(|what| Action::Swap(what.to_owned()))).collect()
 }
 
-/// Returns the actions that repeat, and so report, what init fails to do at boot.
+/// Returns the actions that repeat init's work at boot, so that the node can report what fails.
 fn at_boot(system: &System) -> Vec<Action> {
     let mut actions: Vec<Action> = modules(system).chain(parameters(system)).collect();
     actions.extend(mounts(system, &Persistent::default()));

@@ -9,7 +9,7 @@ use std::path::Path;
 
 use super::Applied;
 
-/// A file with a line of JSON for each change: the path, whether it exists, and whether it was a configured file.
+/// A file with a line of JSON for each change: the path, whether it exists afterwards, and whether a configured file was removed.
 #[derive(Debug)]
 pub(super) struct Notes(File);
 

@@ -138,7 +138,7 @@ fn command(name: &str, what: &Install, file: &Path) -> Vec<String> {
     let words: &[&str] = match what {
         Install::Run(_) => &[&file],
         Install::Unpack(_) => &["sh", "-c", UNPACK, &file, "/"],
-        // With this variable podman leaves the container in the unit, which exits immediately.
+        // If `INVOCATION_ID` were set, podman would leave the container in this unit, which exits immediately.
         Install::Container(image) => &[
             "env",
             "-u",

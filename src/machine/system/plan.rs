@@ -1,4 +1,7 @@
 //! Computes the desired state of each path in a system. Reads the root, changes nothing.
+//!
+//! A `System` is the configuration of one machine's operating system. A `Node` is a filesystem node, such as a file or a link.
+//! A `Question` is a check that `inquiry` runs later on the running system.
 
 pub(super) mod certificates;
 mod cloud_init;
@@ -168,7 +171,7 @@ impl Wanted {
     }
 }
 
-/// Returns a preview of a system: each path with its content.
+/// Returns each path that `system` would write, with its content, and the problems of the plan.
 pub fn preview(system: &System, root: &Root) -> (Vec<(String, Node)>, Vec<String>) {
     contents(plan(system, root, &Backup::default()))
 }
@@ -186,7 +189,7 @@ pub(super) fn plan(system: &System, root: &Root, backup: &Backup) -> Plan {
     plan_after(None, system, root, backup)
 }
 
-/// Does what [`plan`] does, but leaves `/etc/hosts` out if it still is as an earlier plan has `settled` it.
+/// Plans like [`plan`], but skips `/etc/hosts` if the file and its names still match the state `settled`.
 pub(super) fn plan_after(
     settled: Option<SettledHosts>,
     system: &System,
@@ -241,7 +244,7 @@ pub(super) struct Planner<'a> {
     group: String,
     /// The configured users who belong to a directory service.
     of_directory: BTreeSet<String>,
-    /// The names to look up there.
+    /// The names to look up in the directory services.
     lookups: BTreeMap<Database, Lookup>,
 }
 
@@ -376,7 +379,7 @@ impl Planner<'_> {
                 lines.insert(address.to_owned(), format!("{address}\t{names}"));
             }
         }
-        // cloud-init's `manage_etc_hosts` writes this line. MPI would then give other machines a loopback address.
+        // cloud-init's `manage_etc_hosts` maps the machine's name to 127.0.1.1. MPI would give that address to other machines.
         let is_own = |line: &str| {
             key(line) == Some(DEBIAN_LOOPBACK) && line.split_whitespace().any(|word| word == name)
         };

@@ -1,4 +1,4 @@
-//! The lines of `/etc/hosts` for machines that do not run on a fixed address.
+//! Maintains the lines of `/etc/hosts` for machines whose current address is not a fixed one from the configuration.
 //!
 //! These lines come last and end with a marker. A line of the configuration that contradicts one becomes a comment. The
 //! node changes both whenever an address changes, and [`apply_with`](super::apply_with) preserves them.
@@ -32,8 +32,8 @@ pub(super) fn without(text: &str) -> String {
     lines.map(|line| line.trim_prefix(DISABLED)).collect()
 }
 
-/// Makes the changes of `found` in `text`: disables the same lines, and appends the marked lines, except those whose
-/// address or name `text` already has.
+/// Carries this module's edits over from the current file `found` into the new `text`.
+/// Disables the same lines, and appends the marked lines, except those whose address or name `text` already has.
 pub(super) fn keep(text: String, found: &str) -> String {
     let disabled: HashSet<&str> = found.lines().filter_map(|line| line.strip_prefix(DISABLED)).collect();
     let text = if disabled.is_empty() { text } else { disable(&text, |line| disabled.contains(line)) };
@@ -46,7 +46,7 @@ pub(super) fn renew(text: &str, now: &BTreeMap<IpAddr, Vec<String>>, wrong: &BTr
     let is_wrong =
         |line: &str| !wrong.is_empty() && address_of(line).is_some_and(|address| wrong.contains(&address));
     let plain = without(text);
-    // A machine takes the other names of its fixed address along.
+    // The aliases on a machine's disabled line move to the line with its current address.
     let mut disabled = HashMap::new();
     for line in plain.lines().filter(|line| is_wrong(line)) {
         disabled.extend(words(line).map(|name| (name, line)));

@@ -43,7 +43,7 @@ pub(super) fn has_systemd(plan: &Planner<'_>) -> bool {
     SYSTEMD.iter().any(|path| plan.exists(path))
 }
 
-/// Whether the image has systemd, and starts it: with `init=`, with `/sbin/init`, or for want of another init.
+/// Whether the image has systemd, and starts it: with `init=`, with `/sbin/init`, or because `/sbin/init` is missing.
 ///
 /// Only such an image may get files in [`crate::RUN_UNITS`]: that directory tells all programs that systemd runs.
 pub(super) fn starts_with_systemd(plan: &Planner<'_>) -> bool {
@@ -68,6 +68,7 @@ fn leads_to_systemd(plan: &Planner<'_>, program: &str) -> bool {
     script.is_ok_and(|text| text.starts_with("#!") && SYSTEMD.iter().any(|path| text.contains(path)))
 }
 
+/// Plans the files and links for the entries of `units`.
 pub(super) fn plan(plan: &mut Planner<'_>) {
     let units = &plan.system.units;
     if units.is_empty() {

@@ -1,4 +1,6 @@
 //! Decides what a booting machine downloads first, depending on how many others still wait for a kernel.
+//!
+//! The choice is between the root and the boot blobs. A node with the boot blobs is a "server": it can boot other machines.
 
 use std::time::Duration;
 
@@ -22,8 +24,8 @@ pub fn needs_a_server(servers: usize, waiting: usize) -> bool {
 
 /// Delays the root's download while many machines load their kernels and first stages over slow links.
 ///
-/// The exchange would take most of each server's link, although the last machine needs the time of a whole root after
-/// its kernel in any case.
+/// Exchanging the root's chunks would use most of each server's link, and so slow down the kernels. An early start gains
+/// nothing: the last machine must still download a whole root after its kernel.
 #[derive(Debug)]
 pub struct RootDelay {
     /// The fewest machines without a first stage so far, and since when.

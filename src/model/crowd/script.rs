@@ -1,6 +1,7 @@
 //! Decides which peers a boot script names, and how long the machine waits for them.
 //!
-//! A script tries its peers in turn, round after round.
+//! A boot script is the iPXE script with which a machine (the client) fetches its kernel. It tries its peers one after another,
+//! and one pass over all of them is a round. A rack mate is a peer in the client's rack.
 
 use std::cmp::Reverse;
 use std::net::Ipv4Addr;
@@ -11,7 +12,7 @@ use pxe::http::LONGEST_WAIT;
 
 /// Peers in a script: enough to survive several failures, few enough for a kernel command line of 2048 bytes.
 pub const MAX_SCRIPT_PEERS: usize = 5;
-/// The first round in which the client waits at a busy peer. It requests a new script after it.
+/// The first round in which the client waits at a busy peer. After this round the client requests a new script.
 pub const WAITING_ROUND: u32 = 1;
 /// The wait in [`WAITING_ROUND`]: twice the time in which a peer finds that it can serve more machines at once.
 const SHORT_WAIT: Duration = Duration::from_secs(2);
@@ -21,6 +22,7 @@ pub const RACK_WAIT: Duration = Duration::from_secs(10);
 /// Returns the peers of the script of `client` in a fabric with racks, and how many of them are its rack mates.
 ///
 /// Rack mates come first. One place is kept for a server elsewhere, in case none of them has the client's image.
+/// The `bool` in `first` and `servers` is true for a rack mate. `first` heads its group: the rack mates, or the other peers.
 pub fn choose_by_rack<P: Copy + PartialEq>(
     first: Option<(P, bool)>,
     servers: &[(NodeId, P, bool)],
@@ -68,7 +70,7 @@ pub fn wait_at(round: u32, is_chosen: bool) -> Duration {
 
 /// Returns the seconds of the pause after `round`, in the script with this random `draw`.
 ///
-/// They differ between all scripts, also those of one client. Machines that retry in step would leave a new server idle.
+/// The pauses differ between all scripts, even those of one client. Machines that retry in step would leave a new server idle.
 #[must_use]
 pub fn pause_after(round: u32, draw: usize) -> Option<u32> {
     let least = 1 << round.checked_sub(1)?;

@@ -27,7 +27,7 @@ pub struct Record {
     pub event: Event,
 }
 
-/// Reads a line of JSON. The code for that is large, and would be copied into each crate that used serde for it.
+/// Parses a line of JSON. The generated parser is large: calling serde directly would copy it into each calling crate.
 impl FromStr for Event {
     type Err = serde_json::Error;
 

@@ -1,6 +1,7 @@
 //! Events as lines for people: the progress of nodes and machines, for `bootfabric up` and the lab.
 //!
 //! Selects the events worth reporting, and formats a line for each. The caller prints it.
+//! Each line has a subject, such as a MAC address or `root`. A line that repeats the last one of its subject is suppressed.
 
 use std::collections::{BTreeSet, HashMap};
 use std::net::Ipv4Addr;
@@ -24,7 +25,7 @@ pub const GIVES_ADDRESSES: &str = "gives addresses and boot files";
 pub struct Report {
     /// The latest line about each machine or download, by node and subject.
     latest: HashMap<(String, String), String>,
-    /// The nodes that cannot serve, and whether they would have asked to power the machines on.
+    /// The nodes that cannot serve. The value is true if the prompt "Power them on" was held back, and is still to be shown.
     unable: HashMap<String, bool>,
     /// The nodes that boot only listed machines because of another fabric.
     deferring: BTreeSet<String>,
@@ -55,7 +56,7 @@ impl Report {
         Some(line)
     }
 
-    /// Returns the subject and the line of an event. Only a node that can serve asks to power the machines on.
+    /// Returns the subject and the line of an event. Holds back the prompt "Power them on" while the node cannot serve.
     fn describe_for(&mut self, from: &str, event: &Event) -> Option<(String, String)> {
         match (event, self.unable.get_mut(from)) {
             (Event::CannotServe { cause, remedy, .. }, _) => {

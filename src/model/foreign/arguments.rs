@@ -24,7 +24,7 @@ impl<'a> Values<'a> {
     /// No values, for the names of the placeholders.
     pub const EMPTY: Self = Self { url: "", name: "", address: "", kernel_args: "" };
 
-    /// Returns all placeholders with their values. iPXE fills in those that it knows best.
+    /// Returns all placeholders with their values. Some values are iPXE variables, which iPXE expands on the machine.
     pub fn all(self) -> [(&'static str, &'a str); 8] {
         [
             ("url", self.url),

@@ -12,8 +12,8 @@ const ANY: &str = "{}";
 impl Manifest {
     /// Returns the file that a client requests as `name`: its own name, and its bytes in the blob.
     ///
-    /// A copy of an ISO image may have capitals where its loader has none. So the only name that differs in case
-    /// counts too.
+    /// A copy of an ISO image may have upper-case names where its loader requests lower-case ones. So without an exact match,
+    /// a case-insensitive match counts if it is unique.
     pub fn find(&self, name: &str) -> Option<(&String, &Range<u64>)> {
         let name = self.resolve(name);
         if let Some(exact) = self.files.get_key_value(&name) {

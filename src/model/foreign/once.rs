@@ -1,8 +1,8 @@
 //! One-time boots of a third-party image. An operator requests one with a signed [`Order`].
 //!
 //! An order is the head `once/MACHINE`. Its target is the hash of `NAME@VERSION`, so it fits each architecture.
-//! A head lasts for ever, but the news that the machine has booted does not. So the head alone does nothing: it counts
-//! only beside a record that expires before that news. If a fabric forgets its records, no installer runs again.
+//! A head lasts for ever, but the record that says "the machine has booted" expires. So the head alone does nothing: it counts
+//! only together with a second record, which expires first. If a fabric loses its records, no installer runs again.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -18,8 +18,8 @@ use crate::names::version_of;
 
 /// How long an order waits for its machine.
 pub const LIFETIME: Duration = Duration::from_hours(24);
-/// Seconds by the calendar after which an order is over: records do not age in a paused virtual machine. It allows for
-/// clocks in local time. A clock that is behind changes nothing.
+/// The wall-clock age in seconds at which an order expires, because records do not age in a paused virtual machine.
+/// The margin over `LIFETIME` allows for clocks in local time. A clock that is behind changes nothing.
 const STALE: u64 = 2 * LIFETIME.as_secs();
 /// Prefix of the heads.
 pub const HEAD: &str = "once/";
@@ -36,7 +36,7 @@ pub struct Order {
 /// Orders by the name of their head.
 pub type Orders = BTreeMap<String, Order>;
 
-/// Returns the name by which orders know a machine: that in the configuration, else one from its MAC address.
+/// Returns a machine's name in orders: its configured name, or else the default name from its MAC address.
 pub fn machine(listed: Option<&str>, mac: Option<Mac>) -> String {
     listed.map(str::to_owned).or(mac.map(default_name)).unwrap_or_default()
 }
@@ -51,7 +51,7 @@ pub fn target(image: &str) -> Hash {
     Hash::of(image.as_bytes())
 }
 
-/// Returns all that an order can boot, by the target of such an order.
+/// Returns the images that an order can boot, each keyed by the target hash of such an order.
 pub fn images(heads: &Heads) -> BTreeMap<Hash, String> {
     let labels = builds::with_prefix(heads, "version/")
         .filter_map(|(known, _, version)| Some(format!("{}@{version}", version_of(&known.head)?.0)));

@@ -1,7 +1,7 @@
 //! What a first stage reports to its boot server while it waits to be admitted.
 //!
-//! The report is a sentence, because released nodes show it and search it. So its words are an interface: never change
-//! them. The boot server reads it once, and tells other nodes the [`Request`].
+//! The report is a sentence, because released versions of bootfabric display it and search in it. So never change its words.
+//! The node that has booted the machine parses the report once, and passes the [`Request`] on to other nodes.
 
 use std::fmt;
 

@@ -3,8 +3,8 @@
 //! Both travel over plain HTTP. The request has the machine's MAC address, a fresh X25519 key, and an HMAC of both under
 //! its UUID. The answer has another X25519 key, and the node key encrypted with the shared secret. So a listener learns
 //! neither the UUID nor the key, and gains nothing by a replay. The answer also has the operator's signature over the
-//! key's membership, so a stranger cannot plant a key of their own. A former member can plant a withdrawn key of the list:
-//! `member admit` refuses those.
+//! key's membership, so an attacker cannot plant a key of their own. A former member can plant a key that was withdrawn from
+//! a listed machine: `member admit` refuses such keys. "The list" means the machines that the configuration lists with a UUID.
 
 use anyhow::{Context, anyhow, ensure};
 use fabric::heads::Heads;
@@ -23,7 +23,7 @@ use super::{LISTED, MAX_PROBLEM, ROUTE};
 
 /// The route of a claim, below [`ROUTE`].
 const CLAIM: &str = "claim/";
-/// What the two uses of the UUID begin with.
+/// Prefixes that separate the two HMACs keyed by the UUID: the claim's proof, and the pad that encrypts the node key.
 const PROOF: &[u8] = b"bootfabric claim 1";
 const PAD: &[u8] = b"bootfabric sealed key 1";
 
@@ -68,7 +68,7 @@ pub struct Claimant {
     claim: Claim,
 }
 
-/// Returns the key that a UUID stands for, whatever its byte order.
+/// Derives an HMAC key from the trust root and a machine's UUID. Both byte orders of the UUID give the same key.
 pub(super) fn uuid_key(trust_root: &TrustRoot, uuid: MachineId) -> hmac::Key {
     hmac::Key::new(hmac::HMAC_SHA256, &[&trust_root.as_bytes()[..], &uuid.min(uuid.swapped()).0].concat())
 }
@@ -97,6 +97,7 @@ impl Claim {
         Some(Self { mac: Mac(mac.try_into().ok()?), public, proof })
     }
 
+    /// Returns the message that the HMAC in `proof` covers.
     fn proven(&self) -> Vec<u8> {
         [PROOF, &self.mac.0, &self.public].concat()
     }

@@ -1,4 +1,6 @@
-//! Who admits machines to a fabric.
+//! Says who admits machines to a fabric.
+//!
+//! A "closed" fabric requires admission. An "open" one does not, until an operator signs the head `policy/admit`.
 
 use fabric::heads::Heads;
 use fabric::id::Hash;

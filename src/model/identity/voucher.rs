@@ -1,7 +1,7 @@
 //! The request with which a machine asks a member for a voucher, and the answer.
 //!
 //! Both travel over plain HTTP. Neither is secret: a voucher is of use only with the node's key. The request has an
-//! HMAC under the machine's UUID, so that a listener does not learn that.
+//! HMAC keyed by the machine's UUID, so that a listener does not learn the UUID.
 
 use fabric::id::NodeId;
 use fabric::trust::TrustRoot;
@@ -44,7 +44,7 @@ pub enum Answer {
     Voucher(Vec<u8>),
 }
 
-/// Why a member does not vouch for a machine. Records have their order: add variants at the end.
+/// Why a member does not vouch for a machine. Records encode a variant by its position: add variants at the end.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
 pub enum Refusal {
@@ -108,6 +108,7 @@ impl Request {
         hmac::verify(&uuid_key(trust_root, uuid), &self.proven(), &self.proof).is_ok()
     }
 
+    /// Returns the message that the HMAC in `proof` covers.
     fn proven(&self) -> Vec<u8> {
         [PROOF, &self.mac.0, self.node.0.as_bytes()].concat()
     }

@@ -119,7 +119,7 @@ pub enum Seed {
 /// Default number of copies: one node may die.
 const COPIES: u8 = 2;
 
-/// Most copies: more nodes never die at once.
+/// Maximum number of copies. More nodes than this are not expected to fail at once.
 const MAX_COPIES: u8 = 16;
 
 impl FromStr for Seed {

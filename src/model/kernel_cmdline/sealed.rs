@@ -1,7 +1,9 @@
-//! The kernel command line of a signed image, which is the same for all machines, and what a machine adds to it.
+//! Builds the kernel command line of an image that is signed for Secure Boot, and stores what a machine adds to that line.
+//!
+//! The signed ("sealed") line is the same for all machines. Its "seal" is a hash that identifies the image's release.
 //!
 //! The first stage completes the line and stores it in the state directory: first with the address from DHCP, then
-//! with what the signed data say. Arguments that only a new kernel can get need a kexec.
+//! with the arguments from the fabric's signed data. Some arguments take effect only when a kernel starts, and so need a kexec.
 
 use std::fs;
 use std::path::Path;
@@ -57,7 +59,7 @@ pub fn check(arguments: &str) -> anyhow::Result<()> {
     )
 }
 
-/// Returns the line of the signed image of `release`. A machine obeys no heads that are older than `heads`.
+/// Returns the line of the signed image of `release`. Its epoch keeps a machine from acting on heads older than `heads`.
 #[must_use]
 pub fn line(release: &Release, settings: &Settings, heads: &Heads) -> String {
     let arguments = appendable(&release.cmdline);
@@ -148,7 +150,7 @@ pub enum NotEnrolled {
     /// The firmware's log does not have the hashes of the ROMs.
     #[error("the TPM has not recorded the ROMs of the cards: enable its SHA-256 bank in the firmware's menu")]
     UnknownRoms,
-    /// The machine starts from a disk, or is to.
+    /// The machine boots from a disk, or is configured to.
     #[error("the firmware would refuse this machine's disk")]
     Disk,
     /// The firmware has no room.

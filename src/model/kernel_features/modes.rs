@@ -1,4 +1,6 @@
 //! Decides in which root modes an image can boot, and chooses one.
+//!
+//! A root mode says how a machine keeps its root in memory: as a squashfs under an overlay, or unpacked into zram or a tmpfs.
 
 use fabric::trust::RootMode;
 use linux::selinux::{Config, Mode};
@@ -6,15 +8,15 @@ use linux::selinux::{Config, Mode};
 use super::Features;
 use crate::kernel_cmdline::{self, Parsed};
 
-/// All modes in memory, those that need less of it first.
+/// All root modes that run from memory, sorted by the memory that they need, least first.
 const MODES: [RootMode; 3] = [RootMode::Overlay, RootMode::Zram, RootMode::Tmpfs];
 
 /// What the operator has said about the root mode.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum WantedMode {
-    /// Nothing: the best mode is taken.
+    /// No preference: the best mode is chosen.
     Any,
-    /// Nothing, and the image has this mode: it stays if it can boot.
+    /// No preference, but the image already has this mode, which is kept if it can boot.
     Kept(RootMode),
     /// This mode or none.
     Named(RootMode),
@@ -56,7 +58,7 @@ pub fn selinux_mode(configured: Mode, line: &str) -> Mode {
 }
 
 /// Returns why the policy of `config` would deny the programs of a root in `mode` what they need.
-/// `has_zram`: an overlay has its writable layer there, and not on a tmpfs.
+/// `has_zram` says whether the writable layer of an overlay is on zram rather than on a tmpfs.
 pub fn selinux_obstacle(config: &Config, mode: RootMode, has_zram: bool) -> Option<&'static str> {
     match mode {
         RootMode::Overlay if !has_zram => Some(

@@ -5,7 +5,7 @@ use linux::squashfs::excerpt::Excerpt;
 use crate::container_stores::is_in_layer;
 use crate::system::plan::containers::Stores;
 
-/// Returns what may not work, each with the field that helps.
+/// Returns warnings about the layer directories, as pairs of the configuration field to change and the message.
 pub(super) fn notes(stores: &Stores, image: &Excerpt) -> Vec<(String, String)> {
     let mut notes = stores.warnings.clone();
     for store in &stores.on_root {

@@ -62,7 +62,8 @@ const STATE: [&str; 4] = ["/boot", "/home", "/root", "/var"];
 /// Files that only keep their directory from being empty.
 const PLACEHOLDERS: [&str; 2] = [".keep", ".gitkeep"];
 
-/// Returns the type of a mount, if it makes a filesystem of a known type. Without one, `mount` recognises shares.
+/// Returns the filesystem type of a mount, or `None` for a bind mount, swap or an unknown type.
+/// If no type is configured, recognises NFS and CIFS shares by their source, as `mount` does.
 fn kind_of(mount: &Mount) -> Option<&str> {
     let what = mount.what.as_deref()?;
     match mount.kind.as_deref().unwrap_or("auto") {

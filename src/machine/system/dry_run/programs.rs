@@ -87,7 +87,7 @@ impl ConfiguredImage<'_> {
                     missing(program).filter(|_| !self.is_busybox("tar") && !self.has_program("bsdtar"))
                 }),
             };
-            // No package comes before the first.
+            // An earlier package may install the missing program, so only the first package is sure to fail.
             let list = if number == 0 { &mut verdict.faults } else { &mut verdict.doubts };
             list.extend(why.map(|why| (field("packages", name), why)));
         }

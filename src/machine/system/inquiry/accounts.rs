@@ -1,4 +1,4 @@
-//! Asks the system for users and groups (getent(1)). The node is linked statically, and cannot load the modules that know them.
+//! Looks up users and groups with getent(1), because the node is linked statically and cannot load NSS modules.
 
 use std::collections::BTreeMap;
 use std::path::Path;
@@ -11,7 +11,7 @@ use super::{Answer, Lookup, TIMEOUT};
 use crate::system::accounts::{fields, id, key, members};
 use crate::system::name_service::{Database, NSSWITCH};
 
-/// The exit status if a name was not found. The others are printed.
+/// The exit status of `getent` if a name was not found. `getent` still prints the names that it has found.
 const NOT_FOUND: i32 = 2;
 
 /// Returns the name of an account in a rollout's record of what works.
@@ -113,8 +113,9 @@ pub(super) async fn look_up(database: Database, lookup: &Lookup) -> Answer {
     answer
 }
 
-/// Returns which of `names` a line of a directory is for, and the line to record. That may get into `/etc`, so it has no
-/// password, and no members whom the directory could not remove any more.
+/// Returns which of `names` a line from a directory service is for, and the line to record.
+/// The recorded line may be copied into `/etc`, so it has no password.
+/// It has no group members either, because the directory service could not remove them from that copy.
 fn to_record(database: Database, line: &str, names: &[String]) -> Option<(String, String)> {
     let [spelled, _, _, rest] = fields(line);
     // A service for Active Directory may answer with `Ann@example.org`.
@@ -124,7 +125,8 @@ fn to_record(database: Database, line: &str, names: &[String]) -> Option<(String
     Some((name.clone(), format!("{name}:*:{}:{rest}", id(line)?)))
 }
 
-/// Adds lines to the `known` ones, and returns whether any is new. Others stay, so an outage changes no file's owner.
+/// Saves the `found` lines together with the `known` ones, and returns whether any is new.
+/// Known accounts that were not found stay, so that an outage of the service changes no file's owner.
 fn record(database: Database, known: &str, found: BTreeMap<String, String>) -> anyhow::Result<bool> {
     let before = by_name(known);
     let mut lines = before.clone();

@@ -1,4 +1,4 @@
-//! Makes the home directory of a new user on a mounted filesystem. Programs do that, because its server may not answer.
+//! Makes the home directory of a new user on a mounted filesystem. A child process does this, because the file server may hang.
 
 use config::configuration::file::field;
 use linux::command::execute;

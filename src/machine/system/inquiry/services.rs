@@ -1,4 +1,4 @@
-//! Asks the services for time and names whether they run, and use what the configuration has written (chronyc(1)).
+//! Checks that the time service and systemd-resolved run, and that chrony uses the configured servers (chronyc(1)).
 
 use std::net::IpAddr;
 use std::time::Duration;
@@ -30,7 +30,7 @@ pub(super) async fn resolver() -> Result<(), String> {
     Ok(())
 }
 
-/// Checks the time service. A machine of the time group also has an address that it `serves_at`.
+/// Checks the time service. `serves_at` is set if this machine must itself answer NTP requests at that address.
 pub(super) async fn time(
     servers: &[String],
     has_chrony: bool,

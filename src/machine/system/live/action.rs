@@ -15,7 +15,7 @@ use crate::system::{is_covered, mounted, mounted_at};
 /// systemd's program for kernel parameters.
 const SYSTEMD_SYSCTL: [&str; 2] = ["/usr/lib/systemd/systemd-sysctl", "/lib/systemd/systemd-sysctl"];
 
-/// One thing to do. A successor process reads these names.
+/// One step that updates the running system. The next agent reads the names of these variants after a handover.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
 pub(super) enum Action {
@@ -47,7 +47,7 @@ pub(super) enum Action {
     Locale(String),
     /// Makes programs trust the CAs that the system has now.
     Trust,
-    /// Does that at a boot, unless systemd has done it.
+    /// Updates the trusted CAs at boot, unless systemd has done it.
     TrustAtBoot,
 }
 
@@ -71,7 +71,7 @@ impl Action {
         }
     }
 
-    /// Does it. `is_automount` says whether systemd mounts the mount point on first use, and `is_background`
+    /// Runs the action. `is_automount` says whether systemd mounts the mount point on first use, and `is_background`
     /// whether `mount` may go on after it has returned (`bg` in nfs(5)).
     pub(super) async fn run(
         self,

@@ -1,7 +1,7 @@
 //! Notices the kernel parameters, modules, mounts and swap devices that somebody has changed since they were applied.
 //!
-//! An entry is compared with what the kernel showed after its action, because the kernel prints many values in another
-//! form than it takes them, and an alias or a built-in module has no directory in `/sys/module`.
+//! An entry is one such configured setting. Its baseline is what the kernel showed after the action that applied it, not the
+//! configuration: the kernel reformats many values, and an alias or a built-in module has no directory in `/sys/module`.
 
 use std::collections::{BTreeMap, BTreeSet, HashSet};
 use std::path::Path;
@@ -15,10 +15,11 @@ use super::action::{Action, is_swapping, parameter_file};
 use super::at_boot;
 use crate::system::mounted_at;
 
-/// What the kernel shows of an entry: the value of each file of a parameter, or one item if the thing is there.
+/// What the kernel shows of an entry. For a parameter, maps each file in `/proc/sys` to its value.
+/// For a module, mount or swap device, holds one empty item if it is active, and nothing otherwise.
 type Values = BTreeMap<String, String>;
 
-/// What the kernel showed of each entry after its action. A successor process reads it.
+/// What the kernel showed of each entry after its action. The next agent reads this after a handover.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) struct AsApplied(BTreeMap<String, Values>);
 
@@ -78,7 +79,7 @@ fn entries(system: &System) -> Vec<Entry> {
         packages: _,
         init: _,
         lacks_init: _,
-        // The actions of a boot have these.
+        // `at_boot` below turns these into actions.
         mounts: _,
         swap: _,
         modules: _,
@@ -145,7 +146,7 @@ impl KernelSetting {
     fn compare(&self, applied: &Values, now: &Values) -> Option<String> {
         let gone = match self {
             Self::Parameter { value, .. } => {
-                // A parameter goes with its interface or its module.
+                // A parameter disappears with its interface or its module, so a missing file is no drift.
                 let is_changed = |file: &String, found: &String| {
                     applied.get(file).is_some_and(|old| old != found) && *found != words(value)
                 };
@@ -181,7 +182,7 @@ impl KernelWatch {
         self.entries.is_empty()
     }
 
-    /// Forgets the earlier state of what an `action` has applied anew.
+    /// Forgets the baseline of the entries that `action` has just applied, so that `look` records a new one.
     pub(super) fn forget(&mut self, action: &Action) {
         for entry in self.entries.iter().filter(|entry| entry.action == *action) {
             self.applied.0.remove(&entry.name);

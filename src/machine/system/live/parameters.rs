@@ -1,6 +1,6 @@
 //! Remembers the values that kernel parameters had before the configuration set them, and restores these.
 //!
-//! Init sets the parameters of the boot before the node can look, so their values in the image stay unknown.
+//! Init sets the parameters that are configured at boot before the node can read them, so their values in the image stay unknown.
 
 use std::collections::{BTreeMap, HashMap};
 use std::path::PathBuf;
@@ -17,7 +17,7 @@ const PAIRS: [[&str; 2]; 3] = [
     ["overcommit_kbytes", "overcommit_ratio"],
 ];
 
-/// The earlier values, by the name of their entry. A successor process reads them.
+/// The earlier values, by the name of their `sysctl` entry. The next agent reads them after a handover.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) struct EarlierValues(BTreeMap<String, Earlier>);
 
@@ -54,7 +54,7 @@ impl EarlierValues {
         has_found
     }
 
-    /// Restores the values of the entries that are not `configured`. Returns the names of those that have left no trace.
+    /// Restores the values of the entries that are not `configured`. Returns the entries that are back at the image's values.
     pub(super) fn restore(&mut self, configured: &BTreeMap<String, String>) -> Vec<String> {
         let removed: Vec<String> =
             self.0.keys().filter(|name| !configured.contains_key(*name)).cloned().collect();

@@ -10,7 +10,7 @@ use serde::{Deserialize, Serialize};
 use super::action::parameter_file;
 use crate::system::plan::{is_of_init, mount_line};
 
-/// The value of a mount point that something else had mounted before it was configured.
+/// Marks a "foreign" mount point: one that something else had mounted before it was configured.
 const FOREIGN: &str = "";
 
 /// What a setting is.
@@ -89,7 +89,7 @@ impl Key {
     }
 }
 
-/// The settings, each with the value to compare. A successor process reads both.
+/// The settings, each with the value to compare. The next agent reads keys and values after a handover.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) struct Persistent(BTreeMap<Key, String>);
 
@@ -160,7 +160,7 @@ impl Persistent {
         self.not_in(other).filter_map(|key| key.name_of(Kind::Mount))
     }
 
-    /// Returns the same for swap devices.
+    /// Returns the swap devices of these settings that `other` lacks or defines differently.
     pub(super) fn swap_not_in<'a>(&'a self, other: &'a Self) -> impl Iterator<Item = &'a str> {
         self.not_in(other).filter_map(|key| key.name_of(Kind::Swap))
     }

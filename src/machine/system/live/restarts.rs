@@ -37,7 +37,7 @@ pub fn restarts(past: &System, system: &System, root: &Root, has_systemd: bool) 
     change.actions(|unit| after.has_unit(unit)).into_iter().filter_map(restarted).collect()
 }
 
-/// The files of an image with those of a system.
+/// The files of an image, overlaid with the files that a configuration would write.
 struct Files<'a> {
     root: &'a Root,
     planned: BTreeMap<String, Node>,

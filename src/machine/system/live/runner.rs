@@ -1,7 +1,7 @@
 //! Drives the [`Queue`] of a running system, and watches the configured units.
 //!
 //! Tasks: one for each running action, and one that asks systemd about units. They end with the [`Runner`]. Actions that
-//! have not succeeded are saved in the node's state directory, where a successor process finds them.
+//! have not succeeded are saved in the node's state directory, where the next agent finds them after a handover.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
@@ -50,7 +50,7 @@ struct Record {
     is_booting: bool,
     #[serde(default)]
     parameters: EarlierValues,
-    /// What the kernel had for the configured parameters of the network before init. Only an undo of the boot uses that.
+    /// The values of the configured network parameters before init started. Only `follow_undone_boot` restores them.
     #[serde(default)]
     before_init: EarlierValues,
     #[serde(default)]
@@ -84,7 +84,7 @@ pub struct Runner {
     prepared: BTreeSet<String>,
     /// The mount points with the option `nofail`, for which nothing waits.
     optional: BTreeSet<String>,
-    /// The units that are not fine.
+    /// The units whose health is not `Health::Fine`.
     health: BTreeMap<String, Health>,
     kernel: KernelWatch,
     /// What somebody has changed in the kernel, and about units, each with the action that repairs it.
@@ -217,7 +217,7 @@ impl Runner {
         self.check_in(CHECK_STARTING);
     }
 
-    /// Completes a [change](Self::change) on a machine that has undone entries of its boot.
+    /// Completes a [change](Self::change) that rolls back settings with which the machine has booted.
     ///
     /// Parameters of the network get the kernel's values back, and a firewall loads its files even without a `restart`.
     pub fn follow_undone_boot(&mut self, system: &System, applied: &Applied) {
@@ -359,6 +359,7 @@ impl Runner {
                 return self.check_in(CHECK_FAILED);
             }
         };
+        // Selects the units that `self.health` must track.
         let is_news = |(unit, health): &(String, Health)| match health {
             Health::Fine => false,
             // A job of a timer or of an administrator is not part of the change.
@@ -418,8 +419,9 @@ impl Runner {
         problems
     }
 
-    /// Returns the mounts, swap devices, scratch entries and units that do not work, each with whether it has failed.
-    /// The others are still starting. A rollout compares these names with those of an earlier release.
+    /// Returns the mounts, swap devices, scratch entries and units that do not work.
+    /// The value is true if one has failed, and false if it is still starting.
+    /// A rollout compares these names with those of an earlier release.
     pub fn broken(&self) -> BTreeMap<String, bool> {
         let mut broken = BTreeMap::new();
         for (unit, health) in &self.health {

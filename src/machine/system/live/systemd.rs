@@ -143,7 +143,7 @@ pub(super) async fn stop_if_disabled(unit: &str) -> Result<(), String> {
 #[derive(Debug, Default)]
 pub(super) struct Checked {
     pub(super) health: BTreeMap<String, Health>,
-    /// What somebody has done to configured units.
+    /// The drift of configured units, such as "is stopped".
     pub(super) differences: BTreeMap<String, &'static str>,
 }
 
@@ -177,7 +177,7 @@ fn lookup<'a>(properties: &'a str) -> impl Fn(&str) -> &'a str {
     move |name| properties.get(name).copied().unwrap_or_default()
 }
 
-/// Says what somebody has done to a configured unit. What systemd or the unit itself does is no difference.
+/// Describes the drift of a configured unit. A start or stop that systemd or the unit itself has caused is no drift.
 fn difference(properties: &str, is_off: bool, is_enabled: impl FnOnce() -> bool) -> Option<&'static str> {
     let value = lookup(properties);
     let time = |name: &str| value(&format!("{name}TimestampMonotonic")).parse::<u64>().unwrap_or(0);

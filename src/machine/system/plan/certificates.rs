@@ -1,6 +1,6 @@
-//! The part of the plan that concerns the site's own CAs (update-ca-certificates(8), update-ca-trust(8)).
+//! Plans the links and the unit that make programs trust the site's own CAs (update-ca-certificates(8), update-ca-trust(8)).
 //!
-//! A certificate in the place of any distribution counts on all of them.
+//! A certificate may be configured in the CA directory of any distribution. The plan links it into the one that the image reads.
 
 use config::configuration::file::field;
 use config::configuration::system::System;
@@ -19,7 +19,7 @@ pub(in crate::system) struct TrustStore {
     pub(in crate::system) update: [&'static str; 2],
 }
 
-/// Debian's, and that of Enterprise Linux. Without `--fresh`, a replaced certificate keeps its old hash link.
+/// The trust stores of Debian and of Enterprise Linux. Without `--fresh`, a replaced certificate keeps its old hash link.
 pub(in crate::system) const STORES: [TrustStore; 2] = [
     TrustStore {
         directory: "/usr/local/share/ca-certificates",

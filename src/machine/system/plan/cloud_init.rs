@@ -1,4 +1,4 @@
-//! The part of the plan that concerns cloud-init.
+//! Plans cloud-init's NoCloud seed from `user-data`, and turns off the parts of cloud-init that conflict with bootfabric.
 
 use config::configuration::system::has_no_settings;
 use linux::root_dir::{Node, Owner};
@@ -27,7 +27,7 @@ impl Planner<'_> {
         if self.system.user_data.is_some() && self.given(DISABLED) != Node::Nothing {
             self.note("user-data", format!("cloud-init does not run: remove {DISABLED}"));
         }
-        // The schema of older releases allows only a string.
+        // `"false"` is quoted because the schema of older cloud-init releases allows only a string.
         let own =
             if self.system.locale.is_some() { format!("{OWN}locale: \"false\"\n") } else { OWN.to_owned() };
         // The image may have a seed of its own.

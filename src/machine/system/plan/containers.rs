@@ -1,4 +1,6 @@
 //! Plans which directories of container runtimes become [stores in memory](crate::container_stores).
+//!
+//! Here a store is the directory in which a runtime keeps its layers. It needs a mount, because an overlay root cannot hold them.
 
 mod enroot;
 mod runtimes;
@@ -36,7 +38,7 @@ impl Planner<'_> {
     /// Plans a mount for each runtime that the machine may have, unless the configuration gives it another place.
     pub(super) fn containers(&mut self) {
         self.enroot();
-        // The directory of the units tells all programs that systemd runs: sd_booted(3).
+        // Write no unit without systemd: programs conclude from `/run/systemd/system` that systemd runs (sd_booted(3)).
         if !units::starts_with_systemd(self) {
             return;
         }
@@ -89,7 +91,7 @@ impl Planner<'_> {
     }
 
     /// Follows the links in `directory`. Returns `None` if it leads to a file, or to another filesystem than the root.
-    /// Never accesses one of those: its server may be offline.
+    /// Never accesses another filesystem, because its server may be offline. `points` are the mount points of fstab and `scratch`.
     fn on_root(&self, directory: &str, points: &[String]) -> Option<String> {
         let mut directory = link_target("/", directory);
         'links: for _ in 0..MAX_LINKS {
@@ -128,6 +130,7 @@ impl Planner<'_> {
             || files.any(|file| matches!(file, Node::File { .. } | Node::Link(_)))
     }
 
+    /// Collects the stores that are on the root, and the warnings for `config check`.
     fn review_stores(&self, points: &[String]) -> Stores {
         let mut stores = Stores::default();
         for runtime in RUNTIMES.iter().filter(|runtime| runtime.is_installed(self)) {

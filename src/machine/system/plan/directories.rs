@@ -1,4 +1,5 @@
-//! Plans the directories that live on a disk: what the configuration writes there, and which services need them.
+//! Plans the `directories` of `scratch`, which live on a local disk: what the configuration writes there, and which services
+//! need them.
 
 use std::collections::BTreeSet;
 use std::path::Path;
@@ -52,7 +53,7 @@ fn needs(name: &str, text: &str, directory: &str) -> bool {
 }
 
 impl Planner<'_> {
-    /// Describes why the image does not allow a directory on a disk. `points` are those of its fstab.
+    /// Returns why `directory` cannot move to a disk with this image, if so. `points` are the mount points in fstab.
     pub(super) fn directory_fault(&self, directory: &str, points: &[String]) -> Option<String> {
         if !units::starts_with_systemd(self) {
             return Some(

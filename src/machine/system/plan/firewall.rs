@@ -7,7 +7,7 @@ use linux::root_dir::Node;
 
 use super::{Planner, Wanted};
 
-/// A policy holds for all zones.
+/// The rules for firewalld. They are a policy, because a policy applies to all zones.
 const POLICY: &str = "/etc/firewalld/policies/bootfabric.xml";
 /// The `ufw` command never rewrites these files.
 const UFW_RULES: &str = "/etc/ufw/before.rules";
@@ -15,7 +15,7 @@ const UFW_IPV6_RULES: &str = "/etc/ufw/before6.rules";
 const UFW_DEFAULTS: &str = "/etc/default/ufw";
 const NFT_SCRIPT: &str = "/etc/nftables.bootfabric.sh";
 const NFT_DROP_IN: &str = "/etc/systemd/system/nftables.service.d/bootfabric.conf";
-/// The files, each with the unit that reads it.
+/// The rule files that this module writes, each with the unit that reads it.
 pub(in crate::system) const READERS: [(&str, &str); 4] =
     [(POLICY, FIREWALLD), (UFW_RULES, UFW), (UFW_IPV6_RULES, UFW), (NFT_SCRIPT, NFTABLES)];
 

@@ -1,4 +1,4 @@
-//! The part of the plan that concerns mounts and swap (fstab(5), systemd.mount(5)).
+//! Plans the lines of fstab for `mounts` and `swap`, and creates the mount points (fstab(5), systemd.mount(5)).
 
 use std::collections::BTreeMap;
 
@@ -50,6 +50,7 @@ fn key(line: &str) -> Option<&str> {
     mount_point(line).filter(|point| point.starts_with('/')).or(first_word(line))
 }
 
+/// Escapes `text` for use as a field of fstab.
 fn field(text: &str) -> String {
     text.replace('\\', "\\134").replace(' ', "\\040").replace('\t', "\\011")
 }
@@ -123,7 +124,7 @@ impl Planner<'_> {
         let late: Vec<&str> = late.iter().map(String::as_str).collect();
         let has_systemd = units::has_systemd(self);
         for (point, mount) in mounts {
-            // The machine does not boot without the first two.
+            // `/usr` and `/var` need no ordering options: they get no `nofail`, because the machine cannot boot without them.
             let is_ordered = !["/usr", "/var"].contains(&point.as_str()) && has_systemd;
             let more = if is_ordered { order(point, mount, &late) } else { String::new() };
             let Some(line) = line(point, mount, &more) else {

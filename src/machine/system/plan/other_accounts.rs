@@ -1,6 +1,7 @@
 //! The part of the plan for accounts outside of `/etc`: those of a bootc image, and those of a directory service.
 //!
-//! A directory answers only when the system runs. So the plan lists the names to look up, and the next plan has the answers.
+//! "Directory" here means a directory service, such as LDAP. It answers only while the system runs. So the plan lists the names
+//! to look up, `inquiry` records the answers in a file, and the next plan reads that file.
 
 use std::collections::BTreeSet;
 

@@ -10,7 +10,7 @@ const FILES: [(&str, &[&str]); 3] = [
 ];
 
 impl Planner<'_> {
-    /// Notes the files with such settings.
+    /// Records a warning that names the files which rename NICs or set their MTUs or routes.
     pub(super) fn own_nics(&mut self) {
         let mut found = Vec::new();
         for (pattern, keys) in FILES {

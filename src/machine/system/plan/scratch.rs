@@ -1,6 +1,6 @@
 //! The part of the plan that concerns scratch disks. [`crate::disk::scratch`] does the work.
 //!
-//! Its files are below `/run`, so a change starts no unit on a running system, and nothing stays on a root on a disk.
+//! The planned files are below `/run`. So a change starts no unit on a running system, and leaves nothing on an installed root.
 
 use config::configuration::file::field;
 use config::configuration::layer::scratch::are_nested;
@@ -16,7 +16,7 @@ use crate::system::units;
 fn unit(is_in_tmp: bool, has_journal: bool) -> String {
     // A `/tmp` from a server comes after `local-fs.target`, so waiting for it in all cases would make a cycle.
     let tmp = if is_in_tmp { " tmp.mount" } else { "" };
-    // That unit does not wait for `local-fs.target`.
+    // `systemd-journal-flush.service` does not wait for `local-fs.target`, so it needs an ordering of its own.
     let journal = if has_journal { " systemd-journal-flush.service" } else { "" };
     format!(
         "[Unit]\n\

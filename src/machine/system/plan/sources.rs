@@ -1,4 +1,4 @@
-//! Reads the configuration files of other programs as those will find them: the image's, and the entries of `files`.
+//! Reads other programs' configuration files as the programs will see them: the image's files, overlaid with those in `files`.
 
 use std::collections::BTreeSet;
 use std::path::{Component, Path, PathBuf};

@@ -1,7 +1,7 @@
 //! The part of the plan that concerns authorized SSH keys (sshd_config(5)).
 //!
-//! Keys go outside of home directories if possible, where users cannot change them and no mount hides them. The places
-//! in which the server looks for keys otherwise stay as they are.
+//! If possible, the keys go to `/etc/ssh/authorized_keys.d`, where users cannot change them and no mount hides them.
+//! A drop-in adds that directory to sshd's `AuthorizedKeysFile`, and keeps the existing values (the "places").
 
 use std::collections::HashMap;
 
@@ -35,6 +35,7 @@ struct Server {
     reads_ours_first: bool,
     /// Whether the server reads that file at all.
     reads_ours: bool,
+    /// The number of files read so far.
     files: usize,
     /// The words of all other directives outside of `Match` blocks, by keyword.
     others: HashMap<String, Vec<String>>,

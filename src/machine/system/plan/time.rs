@@ -10,7 +10,7 @@ use crate::system::inquiry::Question;
 const ZONES: &str = "/usr/share/zoneinfo";
 /// The configuration file of chrony; the first that exists counts.
 pub(super) const CHRONY: [&str; 2] = ["/etc/chrony/chrony.conf", "/etc/chrony.conf"];
-/// Maximum number of its files to read, which ends loops of `include`.
+/// Maximum number of chrony's files to read, which ends loops of `include`.
 const MAX_FILES: usize = 64;
 
 /// What chrony's own configuration says about its sources.
@@ -103,7 +103,7 @@ impl Planner<'_> {
         }
     }
 
-    /// Adds the servers of the lease to the image's own. No operator has asked for them, so nothing is a problem.
+    /// Adds the NTP servers from the DHCP lease to the image's own. Reports no problems, because no operator has configured them.
     fn leased_time_servers(&mut self) {
         let servers = &self.system.leased_ntp;
         if servers.is_empty() {
@@ -134,7 +134,7 @@ impl Planner<'_> {
                 ));
             }
             match (chrony.mode.as_deref().unwrap_or("mix"), chrony.has_authenticated) {
-                // This mode gives the same options to authenticated sources, and uses no other until one of those answers.
+                // In this mode chrony sets `require trust` on authenticated sources, and would use no other until one answers.
                 ("mix", true) => options = "iburst require trust",
                 (mode @ "require", _) | (mode @ "prefer", true) => self.problem(format!(
                     "ntp: chrony would not use these servers: remove `authselectmode {mode}` from its configuration"

@@ -1,4 +1,6 @@
-//! The part of the plan for a group in `ntp`: chrony's orphan mode, and the unit that sets the clock at boot.
+//! Plans chrony's orphan mode and the unit that sets the clock at boot, if `ntp` names a group of machines.
+//!
+//! The machines of that "time group" serve time to all other machines. Only they query the "outside" NTP servers.
 //!
 //! chrony.conf(5) describes the directives under `local`, `makestep` and `maxclockerror`.
 
@@ -11,7 +13,7 @@ use super::{Planner, RUN_UNITS, Wanted};
 use crate::system::units;
 
 const UNIT: &str = "bootfabric-clock.service";
-/// Lets chrony step a clock that is wrong by more than a second, at any time. Slewing corrects a year in twelve.
+/// Lets chrony step a clock that is wrong by more than a second, at any time. Slewing takes twelve years to correct one year.
 const STEP: &str = "makestep 1 -1\n";
 /// Without an outside server, the group follows its machine with the lowest address, or over IPv6 with the lowest hash
 /// of that. A machine stops trusting a silent source when its clock may be 0.1 s wrong, which at 15 ppm is within two hours.
@@ -28,7 +30,7 @@ impl Planner<'_> {
         self.system.time_group.as_ref().is_some_and(TimeGroup::serves)
     }
 
-    /// Returns the outside servers of this machine. One that follows a group leaves them to that.
+    /// Returns the outside servers that this machine queries. A client of a time group queries none.
     pub(super) fn outside_servers(&self) -> &[String] {
         if self.system.time_group.is_none() || self.serves_time() { &self.system.ntp } else { &[] }
     }

@@ -27,8 +27,8 @@ fn password<'a>(text: &'a str, name: &str) -> Option<&'a str> {
     text.lines().find(|line| accounts::key(line) == Some(name))?.split(':').nth(1)
 }
 
-/// Returns the text of `/etc/shadow` without the passwords that an `earlier` configuration has set. Earlier releases also
-/// recorded those of users, but `passwd` adds the date of the change.
+/// Returns the text of `/etc/shadow` without the passwords that an `earlier` configuration has set.
+/// Earlier releases also recorded passwords that users had set. Only those lines have a date of change, which `passwd` adds.
 fn own_passwords(shadow: &str, earlier: &Changed) -> String {
     let is_configured = |line: &str| {
         accounts::key(line).and_then(|name| earlier.written(name)) == Some(line)
@@ -76,7 +76,7 @@ impl Planner<'_> {
             self.unknown_group(user, group);
         }
         for (database, written) in [(Database::Users, &lines.passwd), (Database::Groups, &lines.group)] {
-            // A login gets the members of both sources, but getent shows those of the first.
+            // Check only local accounts. A login merges a group's members from both sources, but getent shows only the first's.
             let reported = self.accounts_of_directory(database);
             let local = written.keys().filter(|name| accounts::find(&reported, name).is_none());
             let local: Vec<String> = local.cloned().collect();
@@ -173,7 +173,7 @@ impl Planner<'_> {
         }
     }
 
-    /// Makes the home directory of a directory's user if `files` needs it.
+    /// Plans the home directory of a user from a directory service, if an entry of `files` is inside it.
     fn home_of_directory_user(&mut self, name: &str) {
         let Some((home, _)) = self.home_of_user(name) else { return };
         if self.system.files.keys().any(|path| is_below(path, &home)) {

@@ -10,7 +10,7 @@ const VALUE: &str =
     r#"$(test "$(stat -f -c %T "${TMPDIR:-/tmp}")" = overlayfs && echo /dev/shm || echo "${TMPDIR:-/tmp}")"#;
 
 impl Planner<'_> {
-    /// Plans that setting, unless the image or the configuration has it.
+    /// Adds `ENROOT_TEMP_PATH` to enroot's settings, unless the image or the configuration already sets it.
     pub(super) fn enroot(&mut self) {
         for path in SETTINGS {
             let Some(text) = self.content(path) else { continue };

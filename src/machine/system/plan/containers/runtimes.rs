@@ -1,4 +1,4 @@
-//! The container runtimes, and the settings that move their data.
+//! Lists the known container runtimes, and reads their settings to find the directory ("store") in which each keeps its layers.
 
 use crate::system::plan::Planner;
 
@@ -12,7 +12,7 @@ pub(super) struct Runtime {
     data: &'static str,
     /// The part of that directory with the layers.
     part: &'static str,
-    /// Patterns of its files of settings, with the key for another directory. The last one counts.
+    /// Glob patterns of its configuration files, each with the key that overrides `data`. The last value wins.
     settings: &'static [(&'static str, Key)],
     /// The runtime's services, and their options that override the files.
     services: &'static [&'static str],
