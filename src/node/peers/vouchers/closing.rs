@@ -36,7 +36,7 @@ const PAUSES: (Duration, Duration) = (Duration::from_secs(1), Duration::from_sec
 pub(crate) struct ClosingWatch {
     pub(crate) options: Arc<Options>,
     pub(crate) swarm: SwarmHandle,
-    /// The port of the members' HTTP service.
+    /// The public HTTP port of other nodes.
     pub(crate) http_port: u16,
     pub(crate) members: Reader<Arc<[Member]>>,
 }

@@ -45,7 +45,7 @@ const FIRST_PAUSE: Duration = Duration::from_secs(2);
 pub(crate) struct Applicant {
     request: Request,
     file: PathBuf,
-    /// The port of the members' HTTP service.
+    /// The public HTTP port of other nodes.
     http_port: u16,
     /// The address by which members know the machine. With IPv6, the kernel would prefer a newer one of SLAAC.
     address: Option<IpAddr>,
