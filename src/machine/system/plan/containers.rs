@@ -91,7 +91,7 @@ impl Planner<'_> {
     }
 
     /// Follows the links in `directory`. Returns `None` if it leads to a file, or to another filesystem than the root.
-    /// Never accesses another filesystem, because its server may be offline. `points` are the mount points of fstab and `scratch`.
+    /// Never accesses another filesystem, because its server may be offline. `points` are the planned mount points.
     fn on_root(&self, directory: &str, points: &[String]) -> Option<String> {
         let mut directory = link_target("/", directory);
         'links: for _ in 0..MAX_LINKS {
