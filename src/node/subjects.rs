@@ -1,6 +1,7 @@
 //! What a node knows: its fixed [`Options`], and one channel for each subject that changes.
 //!
-//! Holds data only. A subject has one [`Writer`], which its task owns, and any number of [`Reader`]s.
+//! Holds data only. A subject is one part of the node's state, such as its settings, in a watch channel.
+//! It has one [`Writer`], which its task owns, and any number of [`Reader`]s.
 
 pub(crate) mod boots;
 mod channel;
@@ -121,7 +122,7 @@ subjects! {
         settings_problem: Option<fleet::facts::ConfigProblem>,
         /// The rollouts, and the step of each machine.
         rollouts: Rollouts,
-        /// The settings that go in waves, and those that this machine still has from earlier waves.
+        /// The candidate settings that are rolled out in waves, and those that this machine still has from earlier waves.
         candidates: Candidates,
     }
     content: ContentWriters {

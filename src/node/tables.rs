@@ -1,5 +1,6 @@
 //! This node's copy of what the swarm replicates, as tasks see it.
 //!
+//! A topic is one kind of record, such as leases.
 //! A task reads and writes records through a [`Topic`], and learns of members and signed heads through a [`SwarmView`].
 //! Neither needs a running swarm: libp2p's timers ignore tokio's clock, so a test in paused time cannot have one.
 //! Such a test runs the tasks of several nodes over the swarm of `tables/memory.rs`.

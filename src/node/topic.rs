@@ -1,5 +1,6 @@
 //! The topics of the swarm's records: their numbers, their lifetimes, and the order in which a full table evicts them.
 //!
+//! A topic is one kind of record. Below, "by" names a record's key, and the author is the node that has written the record.
 //! The numbers are an interface between versions: add, never renumber. 5 and 6 are not in use.
 
 use std::time::Duration;
@@ -53,13 +54,13 @@ const RENEWED: Option<Duration> = None;
 pub(crate) const APPLICATION: Duration = Duration::from_secs(60);
 /// How long a machine may take from its PXE request until it asks for its voucher.
 pub(crate) const SIGHTING: Duration = Duration::from_mins(15);
-/// How long a member's hold lasts unless an operator intervenes.
+/// How long a member's pause of a rollout lasts unless an operator intervenes.
 const HOLD: Duration = Duration::from_secs(3600);
 
 /// Each topic with the lifetime of its records. A full table evicts from the top; the comments say what that costs.
 ///
-/// Full tables converge only if all nodes have the same order. A new topic at the top keeps it, because the swarm evicts
-/// unknown topics first, the highest first. So does one that no node writes beside the previous release.
+/// Full tables converge only if all nodes have the same order. A new topic at the top preserves the order, because the swarm
+/// evicts unknown topics first, the highest first. A new topic is also safe if no node writes it beside the previous release.
 const TABLE: [(u8, Option<Duration>); 20] = [
     // `explain` does not say why a machine waits.
     (REFUSALS, Some(APPLICATION)),

@@ -1,6 +1,6 @@
 //! What every kind of node needs to exchange content: the running node, `seed` and `fetch`, and `restore`.
 //!
-//! Knows a store and a swarm, and none of the running node's tasks or subjects.
+//! Depends on a store and a swarm, and on none of the running node's tasks or channels.
 
 pub(crate) mod blobs;
 pub(crate) mod bulk;

@@ -5,7 +5,7 @@ use fabric::trust::Operator;
 use crate::policy::Policy;
 use crate::secrecy::Access;
 
-/// Who answers for a change.
+/// Who approves a change.
 #[derive(Debug, Clone)]
 pub enum Approver {
     /// The owner of the key has typed the command.
@@ -29,7 +29,7 @@ pub enum Approver {
 pub struct Author {
     /// This computer's key, or why it has none. A dry run needs no key.
     pub key: anyhow::Result<Operator>,
-    /// Who answers for the change.
+    /// Who approves the change.
     pub approver: Approver,
     /// The words of the command, such as `rollout start`.
     pub command: String,

@@ -1,4 +1,4 @@
-//! What a command has worked out for a large fabric, kept for the next command.
+//! Caches the verified heads and the list of machines of a large fabric from one command to the next.
 //!
 //! The files lie beside the keys and not in the store, so a user who can forge them can also replace the trust root. A file that is
 //! missing, damaged or from another program only costs time.
@@ -14,7 +14,7 @@ use fabric::heads::Heads;
 use fabric::id::Hash;
 use fabric::trust::TrustRoot;
 
-/// With fewer new heads or machines, a file saves too little.
+/// Fewest new heads or machines for which a cache file is written. With fewer, it saves too little time.
 const WORTHWHILE: usize = 256;
 /// The ids of the heads whose signatures are verified.
 const HEADS: &str = "verified-heads";

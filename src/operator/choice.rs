@@ -6,7 +6,7 @@
 //!
 //! An [unknown](config::known) machine boots the default image instead of a third-party one, unless an order names it.
 //!
-//! A version stands for the [build](model::builds) that the signer of the order, pin or rollout saw.
+//! If two builds share a version, that version means the [build](model::builds) that the signer of the order, pin or rollout saw.
 
 mod cohorts;
 #[cfg(test)]
@@ -101,7 +101,7 @@ pub struct Chooser<'a> {
     orders: &'a Orders,
     /// Whether a machine without a name stands for an unknown one, instead of one that an operator has accepted.
     is_for_unknown: bool,
-    /// Most machines boot the same.
+    /// Caches the results of `possible_boots`, because most machines boot the same.
     known_boots: RefCell<KnownBoots>,
 }
 
@@ -154,7 +154,7 @@ impl<'a> Chooser<'a> {
         Self { is_for_unknown: true, ..self.clone() }
     }
 
-    /// Whether a machine may get what could harm a visitor's computer.
+    /// Whether a machine is known. Only then may it get what could harm a visitor's computer, such as an installer.
     #[must_use]
     pub fn knows(&self, name: Option<&str>, mac: Option<Mac>) -> bool {
         known::is_known_as(self.heads, self.configuration, name, mac)
@@ -243,8 +243,9 @@ impl<'a> Chooser<'a> {
         self.configuration.image_of(machine).or(default)
     }
 
-    /// Returns the group whose rollout of `image` applies to a machine. If its version is pinned, only the trial of a
-    /// program does.
+    /// Returns the group whose rollout of `image` applies to a machine.
+    ///
+    /// If the machine's version is pinned, only the trial of a program applies: a rollout that tests a new bootfabric on it.
     #[must_use]
     pub fn rollout_group(&self, machine: Option<&str>, image: &str) -> Option<&'a str> {
         self.newest_rollout(machine, image).map(|known| known.group)

@@ -101,7 +101,7 @@ struct Versions {
 }
 
 impl Versions {
-    /// Returns the obstacle that `check` finds in one of them, whichever architecture the machine has.
+    /// Returns an obstacle that `check` finds in these releases, if it finds one for every architecture.
     fn find(&self, check: impl Fn(ObjectId, &str) -> Option<Obstacle>) -> Option<Obstacle> {
         let mut found = None;
         for releases in &self.releases {
@@ -112,7 +112,7 @@ impl Versions {
 }
 
 impl<'a> ColdStart<'a> {
-    /// Looks at these data. `rollouts` has the latest one of each group.
+    /// Creates the analysis of these signed data. `rollouts` has the latest rollout of each group.
     pub fn new(
         heads: &'a Heads,
         settings: &'a Settings,
@@ -124,7 +124,7 @@ impl<'a> ColdStart<'a> {
         Self { heads, settings, configuration, rollouts, chooser }
     }
 
-    /// Looks at `choices`.
+    /// Creates the analysis of `choices`.
     #[must_use]
     pub fn of(choices: &'a Choices<'_>) -> Self {
         Self::new(&choices.heads, &choices.settings, &choices.configuration, borrowed(&choices.rollouts))
@@ -169,7 +169,7 @@ impl<'a> ColdStart<'a> {
             ];
             prospect.obstacles.extend(obstacles.into_iter().flatten());
             prospect.obstacles.extend(missing_loaders.obstacles(listed_as, machine.arch));
-            // A later configuration may have corrected them.
+            // Undone entries count only for the active generation: a later configuration may have corrected them.
             if machine.has_undone_entries && machine.configured == self.settings.generation {
                 prospect.obstacles.push(Obstacle::UndoneEntries);
             }
@@ -239,7 +239,7 @@ impl<'a> ColdStart<'a> {
         }
     }
 
-    /// Would it get an address?
+    /// Returns what would keep `machine` from getting an address.
     fn address(
         &self,
         machine: &Machine,
@@ -257,7 +257,8 @@ impl<'a> ColdStart<'a> {
             .then(|| Obstacle::PoolTooSmall(format!("{first}/{}", subnet.network.prefix())))
     }
 
-    /// Would it be admitted without a person?
+    /// Returns what would keep `machine` from being admitted without a person.
+    /// `by_list` are the machines that members admit because the configuration lists them.
     fn admission(
         &self,
         machine: &Machine,
@@ -288,7 +289,8 @@ impl<'a> ColdStart<'a> {
         }
     }
 
-    /// Would it find the version that was chosen for it? Without an architecture, any will do.
+    /// Returns the versions chosen for `machine`, and what would keep it from finding them.
+    /// If its architecture is unknown, a version for any architecture will do.
     fn versions(&self, chooser: &Chooser<'_>, name: Option<&str>, machine: &Machine) -> Versions {
         let mut architectures = arch::ALL.to_vec();
         architectures.retain(|arch| machine.arch.is_none_or(|own| own == *arch));
@@ -342,7 +344,8 @@ pub(crate) fn is_member(heads: &Heads, member: &str) -> bool {
     heads.get(&Head::member(member)).is_some_and(|known| known.head.target.is_some())
 }
 
-/// Finds a machine that waits for the files of a version that does not exist. The builds of a version share those.
+/// Returns an obstacle if `machine` waits for the files of a release that does not exist.
+/// Another build of the same version (a twin) has the same files, so there is no obstacle while one exists.
 fn stranded(machine: &Machine, existing: &BTreeSet<ObjectId>, contents: &dyn Contents) -> Option<Obstacle> {
     let system = machine.system.as_ref()?;
     let waits = machine.reads_from_others() || machine.stage == Stage::Stalled;

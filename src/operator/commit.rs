@@ -95,6 +95,7 @@ fn approve(target: &dyn Target, view: &View<'_>, author: &Author, plan: &Plan) -
     }
 }
 
+/// Gets the approval for switching the power of `machines`.
 fn approve_switching(
     target: &dyn Target,
     view: &View<'_>,

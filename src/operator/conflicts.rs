@@ -3,8 +3,10 @@
 //! The table of heads finds them ([`Heads::lost`]). To settle one, an operator signs one side again, with a history that
 //! has both.
 //!
-//! A decision about waves signs their head and that of the configuration, and either side may win each. The two make one
-//! conflict, which is shown by the head that decides what machines have.
+//! Of two heads in conflict, one is in force and the other is *lost*.
+//!
+//! A decision about waves signs two heads: that of the waves and that of the configuration. Either side may win each head.
+//! The two count as one conflict, which is shown under the head that decides which configuration machines have.
 
 use std::collections::BTreeMap;
 
@@ -188,7 +190,8 @@ fn settle_configuration(
     };
     let has_waves = own_waves.and_then(is_going) == Some(true);
     ensure!(!is_lost || !has_waves, WAVES_ENDED);
-    // Machines on both sides may report one number for different files, so the kept ones get a new number. Waves bring one.
+    // Machines on both sides may report the same generation for different files, so the kept settings get a new generation.
+    // Running waves bring a new generation anyway.
     if is_lost || !has_waves && has_twin(fabric)? {
         settle_settings(signer, draft)?;
     } else {
@@ -212,7 +215,7 @@ pub(crate) fn settle_waves(
     settle_rollout(signer, draft, &Scope::Waves, statuses)
 }
 
-/// Whether settings that have lost have the generation of the active ones.
+/// Whether some lost settings differ from the active ones, but have the same generation.
 fn has_twin(fabric: &Fabric) -> anyhow::Result<bool> {
     let active = fabric.settings()?;
     let lost = fabric.heads.lost_of(Head::CONFIG).iter();
@@ -237,7 +240,7 @@ fn settle_settings(signer: &mut Signer<'_>, chosen: Draft) -> anyhow::Result<()>
     Ok(())
 }
 
-/// Gives each other build of the version `chosen` its exact name.
+/// Gives each other build of the version `chosen` its exact name, `NAME@VERSION+ID`.
 fn rename_other_builds(signer: &mut Signer<'_>, chosen: &KnownHead) -> anyhow::Result<()> {
     let heads = &signer.fabric.heads;
     let all = heads.get(&chosen.head.name).into_iter().chain(heads.lost_of(&chosen.head.name));

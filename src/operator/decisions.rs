@@ -1,6 +1,6 @@
 //! Describes for people who has signed which change, and when.
 //!
-//! The table has only the latest head of each name. So each command also signs an entry of a log: a head
+//! The table of heads has only the latest head of each name. So each command also signs an entry of a log: a head
 //! `log/cSLOT/KEY` whose note has the command, its effect and the operator's message. The slots are reused.
 //! Each policy has slots of its own, so that its proposer pushes out no other entries.
 
@@ -38,7 +38,7 @@ pub const MAX_PROPOSER: usize = 32;
 /// What one command has signed. Field names are an interface.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Decision {
-    /// Names it in `conflict keep`.
+    /// The id that names the decision in `conflict keep`.
     pub id: String,
     /// The name of the operator's key.
     pub operator: String,

@@ -43,7 +43,7 @@ use model::settings;
 use crate::cache::Cache;
 use crate::publish::{Fabric, Signer, publish};
 
-/// Starts a progress display for a title and a number of bytes; the result takes the bytes that are done.
+/// Starts a progress bar with a title and a total of bytes. Call the returned function with the bytes done so far.
 pub type Bars<'a> = &'a dyn Fn(&str, u64) -> Box<dyn Fn(u64)>;
 
 /// Environment variable with the fabric's directory, for commands without `--fabric`.
@@ -252,8 +252,10 @@ impl Home {
         }
     }
 
-    /// Copies it into the new directory `to`, without the passwords of BMCs, the secret command, the known peers and the cache. Complete
-    /// blobs never change, so they are linked if possible.
+    /// Copies the fabric's directory into the new directory `to`.
+    ///
+    /// Leaves out the passwords of BMCs, the secret command, the known peers and the cache.
+    /// Complete blobs never change, so they are linked if possible.
     ///
     /// # Errors
     /// If a file cannot be read or written.

@@ -1,6 +1,7 @@
 //! Lets a task subscribe to the DHCP steps of chosen stages.
 //!
-//! Each such task has its own queue, so a flood of other steps or of events costs it none.
+//! A step is one event of the DHCP service, such as an offer, and its stage is the kind of that event.
+//! Each subscriber has its own queue, so it loses no step in a flood of other steps or events.
 
 use std::collections::VecDeque;
 use std::sync::Arc;

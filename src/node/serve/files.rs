@@ -1,4 +1,4 @@
-//! The files that boot a machine: its script, and the boot blobs of its release.
+//! Serves the files that boot a machine: its script, and the boot blobs of its release (a version of an image).
 //!
 //! Files from the store go through [`BootBlob`], which verifies them and waits for missing chunks.
 
@@ -66,10 +66,10 @@ pub(super) struct Recipient<'a> {
     settings: &'a ActiveSettings,
     client: &'a BootClient,
     rack: String,
-    /// Whether this node is fit to serve it.
+    /// Whether this node is fit to serve the machine: no fault has made the node step back.
     is_served: bool,
     peers: Vec<SocketAddr>,
-    /// How many of the first peers are in its rack.
+    /// How many of the first `peers` are in the machine's rack.
     mates: usize,
 }
 
@@ -115,6 +115,7 @@ impl NodeFiles {
             return wait_script(NO_NUMBER, NO_RELEASE_PAUSE, &base, &[]);
         };
         let base = format!("http://{}", client.server);
+        // A client that has not named its architecture gets a script for x86, which an arm64 iPXE must leave.
         let guard = |script: String| {
             if field(&request.query, "arch").is_some() { script } else { only_for_x86(&script, &base) }
         };
@@ -207,7 +208,7 @@ impl NodeFiles {
         let mac = recipient.client.machine.mac;
         let is_known =
             self.catalog.swarm.heads(|heads| known::is_known_as(heads, configuration, machine, mac));
-        // This node may not have given up IPv4 yet, and then names its peers by that.
+        // This node may still use IPv4 after the configuration has turned it off, and then names its peers by IPv4 address.
         let has_ipv4 = configuration.has_ipv4() || source.is_ipv4();
         let script = Script {
             families: Families::new(configuration.families_at(address).prefix(), has_ipv4),
@@ -258,6 +259,7 @@ impl NodeFiles {
         chosen
     }
 
+    /// Returns the boot blob or the kernel header that `path` names as `RELEASE/FILE`.
     pub(crate) fn boot_file(&self, path: &str) -> Result<ServedFile, FileError> {
         let (release, file) = path.split_once('/').ok_or(FileError::NotFound)?;
         let id: ObjectId = release.parse().map_err(|_| FileError::NotFound)?;

@@ -1,4 +1,6 @@
-//! Serves foreign images: their boot script, their files, and the reports of the machines that start them.
+//! Serves foreign (third-party) images: their boot script, their files, and the reports of the machines that start them.
+//!
+//! An order is a one-time boot. It ends when its machine reports that it starts the image.
 
 mod script;
 mod sender;
@@ -125,7 +127,7 @@ impl NodeFiles {
     }
 }
 
-/// One file within the blob that has all.
+/// One file of a foreign image: a range of the blob that contains all its files.
 struct Part {
     whole: Arc<dyn FileBody>,
     range: Range<u64>,
@@ -142,7 +144,7 @@ impl FileBody for Part {
     }
 }
 
-/// A blob that other nodes keep.
+/// The blob of a foreign image that is not complete in this node's store. The node streams it from other nodes.
 #[derive(Clone)]
 struct Relayed {
     relay: Relay,

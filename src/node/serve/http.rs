@@ -2,7 +2,7 @@
 //!
 //! The old port stays open for a while, because machines that have begun to boot know only that one.
 //!
-//! [`HttpService`] reads `settings` and `foreign_clients`. The node's main loop drives it, because it needs the sockets.
+//! [`HttpService`] reads `settings` and `foreign_clients`. The node's main loop drives it, because that loop owns the sockets.
 
 use std::net::SocketAddrV4;
 use std::sync::Arc;
@@ -102,7 +102,7 @@ impl HttpService {
         self.failure.as_ref().map(|(why, _)| why.clone())
     }
 
-    /// Returns the choice in `settings`. A configuration that this program cannot read changes nothing.
+    /// Returns the HTTP port that `settings` name. A configuration that this program cannot read changes nothing.
     fn choice(&self, settings: Option<&Shared<ActiveSettings>>) -> u16 {
         match settings.filter(|active| active.configuration.is_understood()) {
             Some(active) => active.configuration.ports().http,

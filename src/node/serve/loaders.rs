@@ -1,6 +1,6 @@
 //! Chooses the files that firmware, shim and GRUB request under fixed names, by what the client boots next.
 //!
-//! Whoever builds an image must not reach the machines of another one. So a loader comes from the first of these that has it:
+//! The builder of one image must not control the machines of another. So a loader comes from the first of these that has it:
 //!
 //! 1. the directory of `up --files`;
 //! 2. the release that the client boots;
@@ -26,7 +26,7 @@ use crate::subjects::{KnownRelease, Shared};
 
 /// The script that a recent iPXE requests from where firmware has loaded it by HTTP.
 const AUTOEXEC: &str = "autoexec.ipxe";
-/// Keeps iPXE from waiting 15 s for an IPv4 address before it uses that of IPv6.
+/// Keeps iPXE from waiting 15 s for an IPv4 address before it uses its IPv6 address.
 const IPV6_FIRST: &str = "#!ipxe\nifconf --configurator ipv6 && chain --replace ${filename} ||\nautoboot\n";
 
 impl NodeFiles {
@@ -95,7 +95,7 @@ impl NodeFiles {
         Err(FileError::NotFound)
     }
 
-    /// Returns the releases that an operator has named for all machines, as far as this node has them.
+    /// Returns the releases of unlisted machines and of the default image, as far as this node has them.
     pub(super) async fn common_releases(&self) -> Vec<Shared<KnownRelease>> {
         let read = |choice: Choice<'_>| {
             let mut ids = Vec::new();
@@ -165,7 +165,7 @@ impl NodeFiles {
         self.boot_blob(blob)
     }
 
-    /// Fetches `blob` if the store has nothing of it. After a failure it is not held, and the answer says so.
+    /// Fetches `blob` if the store has nothing of it. Ignores a failure: `boot_blob` reports a blob that is still missing.
     pub(super) async fn fetch_missing(&self, blob: &BlobRef) {
         if self.store.blob(&blob.blob).is_none() {
             let _ = timeout(LOADER_TIMEOUT, self.fetcher.at_once(blob)).await;

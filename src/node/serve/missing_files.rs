@@ -1,7 +1,7 @@
-//! Keeps DHCP from offering a file of `loaders` that this node cannot serve, such as one of another node's `up --files`.
+//! Keeps DHCP from offering a configured loader that this node cannot serve, such as a file of another node's `up --files`.
 //!
-//! [`MissingFiles`] reads `settings`, `release`, `held`, `members`, `services` and the topic of files. It writes no
-//! subject: it tells other nodes which of these files this one has, and its DHCP service where the rest are.
+//! [`MissingFiles`] reads `settings`, `release`, `held`, `members`, `services` and the records of which node has which file.
+//! It writes no subject (channel of node state). It announces this node's files, and tells its DHCP service where the rest are.
 
 use std::collections::BTreeSet;
 use std::net::Ipv4Addr;
@@ -67,7 +67,8 @@ impl Task for MissingFiles {
 }
 
 impl MissingFiles {
-    /// Announces those of the files that are in this node's directory, and returns those that it cannot serve.
+    /// Announces which of the loaders `names` are in this node's `up --files` directory.
+    /// Returns the loaders that this node cannot serve, each with the address of a node that can, if there is one.
     async fn locate(&self, names: &BTreeSet<&str>) -> loader::MissingFiles {
         let mut held = BTreeSet::new();
         let mut missing = loader::MissingFiles::new();

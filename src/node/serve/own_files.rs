@@ -19,7 +19,7 @@ use nix::fcntl::{OFlag, OpenHow, ResolveFlag, open, openat2};
 use nix::sys::stat::Mode;
 use pxe::files::{DiskBody, FileError, ServedFile};
 
-/// Most names of a directory that are compared with one that differs in case.
+/// Most entries of a directory that a case-insensitive lookup compares.
 const MAX_COMPARED: usize = 10_000;
 
 /// A served directory.
@@ -61,7 +61,7 @@ fn served(directory: &OwnedFd, name: &str) -> Result<Option<ServedFile>, FileErr
     Ok(Some(ServedFile { content_type: None, etag: Some(etag), body: Arc::new(body) }))
 }
 
-/// Returns the only path that differs from `name` in case. A copy of an ISO image may have capitals.
+/// Looks `name` up without regard to case; `None` if it is missing or ambiguous. A copy of an ISO image may have capitals.
 fn in_other_case(directory: &OwnedFd, name: &str) -> Option<String> {
     let mut path = String::from(".");
     for part in name.split('/') {

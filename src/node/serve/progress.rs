@@ -1,9 +1,8 @@
-//! The progress of the machines that boot from this node.
+//! Tracks the progress of the machines that boot from this node.
 //!
-//! Combines the [steps](Step) of the services: DHCP has a machine's MAC address, class and address; the file
-//! services have the files that went to that address; the swarm has the new node. Each step becomes an event that names
-//! the machine.
-//! No I/O: [`steps`](super::steps) is the task.
+//! Combines the [steps](Step) that the services observe: DHCP reports a machine's MAC address, class and address; the file
+//! services report the files sent to that address; the swarm reports the new node. Each step becomes an event that names
+//! the machine. This module does no I/O: the task in [`steps`](super::steps) calls it.
 
 mod addresses;
 mod dhcp;
@@ -129,9 +128,9 @@ fn reach(progress: &mut BootProgress, stage: BootStage, failure: Option<Failure>
     }
 }
 
-/// Applies `change` to the machine at `address` and returns its step.
+/// Applies `change` to the boot of the machine at `address`, and returns the event for its new step.
 ///
-/// `change` returns the bytes and the milliseconds of the transfer, or zeros if the step was none.
+/// `change` returns the bytes and the milliseconds of the transfer, or zeros if the step was no transfer.
 fn update_boot(
     boots: &mut BTreeMap<String, Boot>,
     address: Ipv4Addr,

@@ -14,9 +14,9 @@ pub(crate) const BOOT_LOG: &str = "boot-log/";
 /// The names of [`Route::SpeedTest`] and [`Route::SpeedSample`].
 pub(crate) const SPEED_TEST: &str = "speed-test";
 pub(crate) const SPEED_SAMPLE: &str = "speed-sample";
-/// The name under which members get what a reboot of this machine would end. It is no route of the public port.
+/// The name under which members get the work that a reboot of this machine would end. The public port does not serve it.
 pub(crate) const BUSY: &str = "busy.txt";
-/// The name under which members get how this machine differs from its configuration. It is no such route either.
+/// The name under which members get this machine's drift from its configuration. The public port does not serve it.
 pub(crate) const DIFFERENCES: &str = "differences.json";
 /// The name of [`Route::Clock`].
 pub(crate) const CLOCK: &str = "clock";
@@ -32,7 +32,7 @@ pub(crate) enum Route<'a> {
     Foreign(ObjectId, Foreign<'a>),
     /// The blob with this id, or the ranges of it that are held, for other nodes.
     Blob(&'a str),
-    /// Nothing: a machine reports the progress of its first stage.
+    /// No file: with this request a machine reports the progress of its first stage.
     Report,
     /// The log of a failed boot of the machine with this MAC address, for other nodes.
     BootLog(&'a str),
@@ -160,7 +160,7 @@ impl<'a> Route<'a> {
         Some(Self::Foreign(release.parse().ok()?, request))
     }
 
-    /// Whether a machine boots what it gets here. Over TFTP, the name of a view is that of a file.
+    /// Whether this route can serve a file that a machine boots. A view counts, because TFTP treats its name as a file name.
     pub(crate) fn boots_machines(self) -> bool {
         matches!(self, Self::Script | Self::Boot(_) | Self::Foreign(..) | Self::File(_) | Self::View(_))
     }

@@ -1,6 +1,6 @@
 //! Reports which machines this node boots on a network that has another DHCP server, and other people's computers.
 //!
-//! [`Scope`] reads the node's events, DHCP steps, `settings`, `services` and `fitness`. It writes no subject.
+//! [`Scope`] reads the node's events, DHCP steps, `settings`, `services` and `fitness`. It only emits events and warnings.
 
 use std::sync::Arc;
 
@@ -21,7 +21,7 @@ pub(crate) struct Scope {
     pub(crate) settings: Reader<Option<Shared<ActiveSettings>>>,
     pub(crate) services: Reader<Services>,
     pub(crate) fitness: Reader<Fitness>,
-    /// The event that describes the present; `None` unless the node is a proxy.
+    /// The `BootScope` event that was emitted last; `None` unless the node acts as a DHCP proxy.
     pub(crate) reported: Option<Event>,
 }
 
@@ -65,7 +65,7 @@ impl Scope {
         }
     }
 
-    /// Returns the event to emit, if the node now boots other machines as a proxy than it has reported.
+    /// Returns the event to emit, if the machines that the node boots as a proxy have changed.
     async fn change(&mut self) -> Option<Event> {
         let current = self.current().await;
         if current == self.reported {

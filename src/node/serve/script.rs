@@ -4,14 +4,14 @@
 //! needs on the kernel command line, so that Linux need not wait for DHCP.
 //!
 //! - Round 0: a busy peer answers 503 at once, and the script goes on to the next peer.
-//! - Round 1: the client waits briefly for its turn (`?wait=`) at one of the peers. After it the script requests a new
-//!   script: in a crowd, machines that booted meanwhile serve as well, and a long wait would leave them idle.
+//! - Round 1: the client waits briefly for a download slot (`?wait=`) at one of the peers. Then it requests a new script:
+//!   when many machines boot at once, those that booted meanwhile serve as well, and a long wait would leave them idle.
 //! - Further rounds follow with long waits and growing pauses, which differ between scripts, and end with a new script
 //!   too: there may be a newer release.
 //!
 //! The kernel keeps the first stage in memory, and under UEFI gets a copy of itself, so that the machine can serve both.
 //!
-//! A client with rack mates leaves out the other racks in round 0, and waits longer for a mate in round 1.
+//! A client with mates (peers in its own rack) leaves out the other racks in round 0, and waits longer for a mate in round 1.
 
 mod grub;
 pub(crate) mod peers;
@@ -78,7 +78,7 @@ pub(crate) struct Script<'a> {
     pub has_shim: bool,
     /// Kernel arguments of the configuration for this machine.
     pub more_args: &'a str,
-    /// Whether the machine is [known](config::known). The line of an unknown one installs nothing, and erases nothing.
+    /// Whether the machine is [known](config::known). The kernel command line of an unknown one neither installs nor erases.
     pub is_known: bool,
     /// The machine's name in the configuration.
     pub name: Option<&'a str>,
@@ -96,8 +96,8 @@ pub(crate) struct Script<'a> {
     pub mates: usize,
     /// The client's rack; empty if it has none.
     pub rack: &'a str,
-    /// Chooses the pauses, and the peer at which the client waits first. It must differ between the scripts of one client:
-    /// that peer may be dead, while the others refuse requests that do not wait.
+    /// A random number that chooses the pauses, and the peer at which the client waits first. It must differ between the
+    /// scripts of one client: that peer may be dead, while the others refuse requests that do not wait.
     pub draw: usize,
     /// Port of the swarm.
     pub swarm_port: u16,
@@ -171,6 +171,7 @@ impl Script<'_> {
         if is_shown && line.len() <= LONG_LINE { format!("{RETAIN} {line}") } else { line }
     }
 
+    /// Whether the release's kernel has at least the version `least` (major, minor).
     fn has_kernel(&self, least: [u32; 2]) -> bool {
         let numbers = self.kernel_version.split(['.', '-']).map_while(|number| number.parse::<u32>().ok());
         numbers.ge(least)

@@ -1,4 +1,4 @@
-//! Serves the files that a shim and its GRUB request. They ask for fixed names, so the client's address decides.
+//! Serves the files that a shim and its GRUB request. They ask for fixed names, so the client's address selects the image.
 //!
 //! | image | `grubx64.efi` | `grub.cfg` | other names |
 //! |---|---|---|---|
@@ -37,7 +37,7 @@ impl NodeFiles {
         }
         if model::foreign::is_release(&known.release) {
             let file = self.foreign_file(known.id, name)?;
-            // Firmware requests the shim twice, so that is too early to end an order.
+            // Firmware requests the shim twice, so a request for the shim is too early to end an order (a one-time boot).
             // Any later file may be the last that an installer needs, and its GRUB may have come from elsewhere.
             if name == SECOND_STAGE || client.order.is_some() && !is_probe(name) {
                 self.start_foreign(client.address, known.id, client.order).await?;

@@ -1,9 +1,9 @@
-//! What nodes have last seen of each machine's firmware, as all members know it.
+//! Shares sightings among all members. A sighting is the latest boot step that a node has seen of a machine's firmware.
 //!
-//! Only one node answers a PXE request, and it may be gone when the machine asks for its voucher. So it writes a
+//! Only one node answers a PXE request, and it may be gone when the machine asks for its voucher. So that node writes a
 //! record. Only packets to port 67 count: any user can send one to port 4011.
 //!
-//! [`SightingWriter`] reads the steps of boots and `heads`. It writes no subject.
+//! [`SightingWriter`] reads the steps of boots and `heads`. It writes only records.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -115,7 +115,7 @@ impl Topic<Sightings> {
         all.remove(&mac)
     }
 
-    /// Keeps the sighting of a machine that has shown its boot, and waits for an operator.
+    /// Keeps a sighting from expiring while its machine, which has proved its boot, waits for an operator.
     pub(crate) async fn renew(&self, mac: Mac, seen: Seen) -> anyhow::Result<()> {
         if seen.age > SIGHTING / 2 {
             self.write(vec![record(mac, seen.counter, seen.sighting)?]).await?;
@@ -128,7 +128,7 @@ fn record(mac: Mac, counter: u64, sighting: BootObservation) -> anyhow::Result<f
     Ok(topic::record(SIGHTINGS, mac.0.to_vec(), codec::encode(RECORD, &(counter, sighting))?))
 }
 
-/// Whether a record must say `sighting`, after the `last` one.
+/// Whether `sighting` needs a new record, given the machine's `last` one.
 fn is_news(last: Option<&Seen>, sighting: BootObservation) -> bool {
     match (last, sighting) {
         // The machine can get no voucher anyway.

@@ -17,7 +17,7 @@ use crate::subjects::KnownRelease;
 
 /// What firmware gets if its release is not signed.
 const UNSIGNED: &str = model::arch::UEFI_LOADER;
-/// Most machines whose image is on its way.
+/// Most machines for which `SignedBoots` remembers the image.
 const MAX_CHOSEN: usize = 4096;
 
 impl NodeFiles {

@@ -1,4 +1,4 @@
-//! Follows what the DHCP service knows of the site's own server, and remembers that server for the next start.
+//! Tracks the site's own DHCP server (one outside the fabric), and saves that server for the node's next start.
 //!
 //! [`SiteWatch`] reads DHCP steps and `services`. It alone writes `site`.
 

@@ -19,12 +19,12 @@ pub(crate) struct SiteServer {
     pub mac: Mac,
     /// What the server has offered it.
     pub offer: ServerOffer,
-    /// The number of takeovers that the server has outlasted.
+    /// How often operators had asked the nodes to take over from the site's server when it was last seen.
     pub takeovers: u64,
 }
 
 impl SiteServer {
-    /// Returns the offer that the NIC `mac` remembers, unless operators have asked for more `takeovers` since.
+    /// Returns the offer saved for the NIC `mac`, unless operators have asked for more `takeovers` since.
     #[must_use]
     pub(crate) fn offer(store: &Path, mac: Mac, takeovers: u64) -> Option<ServerOffer> {
         Self::read(store)
@@ -49,7 +49,7 @@ impl SiteServer {
             .with_context(|| format!("cannot write {}", path.display()))
     }
 
-    /// Removes what the NIC `mac` remembers.
+    /// Removes the saved server, if it was saved for the NIC `mac`.
     ///
     /// # Errors
     /// If the file cannot be removed.

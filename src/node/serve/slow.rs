@@ -1,6 +1,6 @@
 //! Makes booting machines turn to other nodes while this one is slow.
 //!
-//! iPXE stays with a server as long as any bytes arrive. It goes on only if a download fails.
+//! iPXE stays with a server as long as any bytes arrive, and tries the next only if a download fails. So a slow node aborts it.
 
 use std::io;
 use std::ops::Range;

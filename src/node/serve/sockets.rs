@@ -38,7 +38,7 @@ pub(crate) enum SocketRole {
     HttpIpv6,
     /// The second socket of the members' service.
     BulkIpv6,
-    /// Keeps users from the swarm's port while no process listens there. libp2p binds its own sockets.
+    /// Reserves the swarm's port, so that no user can bind it while no process listens there. libp2p binds its own sockets.
     Swarm,
     /// Like [`Self::Swarm`], for the node's second address.
     SwarmIpv6,
@@ -109,7 +109,7 @@ impl Sockets {
         Ok(port)
     }
 
-    /// Reserves the swarm's port at these `addresses`, and in a private fabric the port for chunks. Returns the first.
+    /// Reserves the swarm's port at these `addresses`, and returns it. In a private fabric, also binds the port for chunks.
     ///
     /// If a user has taken the `usual` port, it chooses another one. Peers read it in the node's description.
     pub(crate) fn reserve_swarm(&mut self, addresses: &[IpAddr], usual: u16, is_private: bool) -> u16 {

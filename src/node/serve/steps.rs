@@ -1,5 +1,6 @@
 //! Records the steps of boots, and emits their events.
 //!
+//! A step is what a service observes of a boot, such as a DHCP message or a file transfer.
 //! The services send each [`Step`] to [`Steps`], which alone writes `boots`. Steps wait in order, because the task
 //! [`BootSteps`] may have to find the machine behind an address first. It reads `services` for that.
 //! A sender never waits and no step is lost: if the queue is full, the sender records the oldest step itself.
@@ -102,7 +103,7 @@ impl Queue {
         self.boots.reader().read(|boots| progress::unknown_client(boots, step))
     }
 
-    /// Records which machine has `address`. A request for a file alone makes no machine: anybody can send one.
+    /// Records which machine has `address`. A request for a file alone adds no machine to `boots`: anybody can send one.
     fn identify(&self, address: Ipv4Addr, host: &Host, has_boot_lease: bool) {
         let is_booting = has_boot_lease || self.waiting.front().is_some_and(progress::is_report);
         self.boots.modify(|boots| match host {
@@ -127,6 +128,7 @@ impl Queue {
             if let Some(Event::BootStage { mac, .. }) = &reached {
                 self.firmware.note_stage(boots, mac);
             }
+            // The closure's result says whether to notify the readers of `boots`.
             match &step {
                 Step::Dhcp(dhcp) => dhcp.class.is_some_and(ClientClass::boots),
                 Step::Observed(_) => true,

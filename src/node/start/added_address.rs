@@ -1,6 +1,6 @@
 //! Removes the addresses that a node has added to an operator's computer.
 //!
-//! The node's file in its state directory names them. So if the node is killed, the next one removes them.
+//! The `NodeConfig` file in the node's state directory names them. So if the node is killed, the next node removes them.
 
 use std::path::{Path, PathBuf};
 
@@ -14,7 +14,7 @@ use crate::subjects::Options;
 pub(super) struct AddedAddress {
     interface: String,
     addresses: Vec<IpNet>,
-    /// The node's file.
+    /// The file with the node's `NodeConfig`.
     file: PathBuf,
 }
 

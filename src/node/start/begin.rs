@@ -56,7 +56,7 @@ pub(crate) struct Startup {
     pub(super) operator: Option<Operator>,
     /// The signed heads that the node has beside those of its store, which had no room for them.
     pub(super) unsaved_heads: Vec<Bytes>,
-    /// Whether the node chooses its address by whether another DHCP server answers, and so may have to choose again.
+    /// Whether the node may change its address later, because its choice depends on whether another DHCP server answers.
     pub(super) may_move: bool,
 }
 
@@ -81,7 +81,7 @@ impl Startup {
 
     /// Finds the interface that has the node's address: another process may have renamed it, or moved the address.
     pub(super) fn find_interface(&mut self) -> anyhow::Result<()> {
-        // The state comes first, because the ports of a bond have the same MAC address.
+        // The saved network state takes priority over a search by MAC address, because the ports of a bond share one.
         if let Some(mut network) = network::State::read(&self.config.state) {
             let address = network.base.families.main(network.base.address.addr());
             let has_address = std::net::UdpSocket::bind((address, 0)).is_ok();

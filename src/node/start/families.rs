@@ -23,7 +23,7 @@ use tokio::time::sleep;
 
 use crate::subjects::{ActiveSettings, Link, Options, Phase, Reader, Role, Services, Shared, Writer};
 
-/// How long a node serves after the new configuration has arrived. Its neighbours fetch that from it meanwhile.
+/// How long a node delays its restart after the new configuration has arrived, so that its neighbours can fetch it.
 const SETTLE: Duration = Duration::from_secs(3);
 /// Pause before the next attempt at an address that cannot be used.
 const RETRY: Duration = Duration::from_secs(30);
@@ -34,7 +34,7 @@ pub(super) struct FamilyWatch {
     pub(super) settings: Reader<Option<Shared<ActiveSettings>>>,
     pub(super) phase: Reader<Phase>,
     pub(super) link: Reader<Link>,
-    /// Each publication holds this lock for reading.
+    /// Delays a restart: the node holds this lock for reading while it publishes an operator's change (a publication).
     pub(super) restart: Arc<RwLock<()>>,
 }
 
@@ -50,7 +50,8 @@ pub(super) struct AddressChange {
 impl FamilyWatch {
     /// Waits until the node must start again with other addresses. A failure goes to `services`. Cancel safe.
     pub(super) async fn next(&self, services: &Writer<Services>) -> AddressChange {
-        // PID 1 has started the node of the first stage, and could not follow it. A stand-in serves only for seconds.
+        // Two kinds of node do not restart: that of the first stage, because PID 1 could not follow the restart,
+        // and a stand-in, which serves only for seconds during an upgrade.
         self.phase.until(|phase| *phase != Phase::FirstStage && !self.options.role.is_stand_in()).await;
         loop {
             let seen = self.settings.get();
@@ -152,6 +153,7 @@ impl AddressChange {
         config.families = self.families;
     }
 
+    /// Applies the new families to the machine's network, and saves its state.
     fn rebase(&self, config: &NodeConfig, number: Ipv4Net) -> anyhow::Result<()> {
         let mac = config.mac.parse().ok().context("the NIC has no Ethernet address")?;
         let mut state = State::current(&config.state, &config.interface, mac, number, config.families)?;
@@ -178,7 +180,7 @@ pub(super) fn add_ipv6(config: &mut NodeConfig, role: Role) -> anyhow::Result<()
     Ok(())
 }
 
-/// Returns whether the interface lacked the address.
+/// Adds `address` unless the interface has it. Returns whether it was added.
 fn add_if_missing(interface: &str, address: IpNet, role: Role) -> anyhow::Result<bool> {
     match address {
         IpNet::V4(ipv4) => {

@@ -14,7 +14,7 @@ use operator::home::address::LastAddress;
 
 use crate::subjects::name_in;
 
-/// Returns what the machine had last.
+/// Returns the address and the router that the machine has saved in its store.
 fn last(config: &NodeConfig) -> Option<LastAddress> {
     LastAddress::read(&config.store, config.mac.parse().ok()?)
 }

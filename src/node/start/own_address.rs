@@ -108,9 +108,10 @@ impl AddressChooser<'_> {
         Ok(OwnAddress { address: chosen, is_added: added, is_remote: false })
     }
 
-    /// Returns the address to keep if the machines are on another network, and the node `would_add` one of theirs.
+    /// Returns the interface's present address if the machines are on another network.
     ///
-    /// Beside another DHCP server it adds none, and only warns: the site may have machines in several networks.
+    /// That applies only if the node `would_add` an address of the machines' network. Beside another DHCP server it adds none,
+    /// and this function only warns: the site may have machines in several networks.
     async fn remote_address(
         &self,
         interface: &Interface,
@@ -145,6 +146,7 @@ impl AddressChooser<'_> {
         });
     }
 
+    /// Selects the address. Tries in this order: `preferred`, `--address`, the interface's addresses, the pool.
     async fn find(&self, interface: &Interface, prober: &mut Prober<'_>) -> anyhow::Result<Chosen> {
         let present = self.present(interface)?;
         let Some(configuration) = self.configuration else {

@@ -146,7 +146,7 @@ async fn heads_with_voucher(
     {
         // Only a first stage asks peers: members vouch for a boot that they have seen, and a successor must serve at once.
         let peers = if role.serves_first_stage() { config.peers() } else { Vec::new() };
-        // The first stage of a version that was built while the fabric was open learns only now that it is closed.
+        // The first stage of a version that was built while the fabric was open learns only here that the fabric is private.
         config.private |= applicant.at_start(&mut heads, &peers).await;
     }
     Ok(heads)

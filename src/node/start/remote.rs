@@ -40,7 +40,8 @@ pub(super) async fn node_behind_router(
     Ok((!prober.is_used(node, network).await?).then_some(node))
 }
 
-/// Returns the nodes whose answer would show that the machines are elsewhere; none if the `own` addresses belong here.
+/// Returns the nodes whose answer would show that the machines are on another network.
+/// Returns none if `own` is empty, or if one of its addresses is in a subnet of the fabric or of such a node.
 ///
 /// Of the `known` nodes only those in the fabric's subnets count. Another may be a colleague's computer, and be anywhere.
 fn witnesses(

@@ -3,7 +3,8 @@
 //! A node that has handed over stays until the successor serves. If the successor fails before that, the node starts
 //! again in the same process, with the sockets, the key and the leases that it has passed on. It also starts again
 //! at another address: when its interface has a new one, or when it must be [near a site's server](super::site_address).
-//! And it does so when the configuration gives it [IPv6, or takes IPv4 away](super::families).
+//! It restarts too when the configuration gives it [IPv6, or takes IPv4 away](super::families), and when an open fabric is
+//! closed (becomes private).
 
 use std::os::fd::OwnedFd;
 use std::sync::Arc;
@@ -114,7 +115,7 @@ pub(crate) async fn run(startup: Startup, events: &Events) -> anyhow::Result<End
                 continue;
             }
             Ok(Interruption::Closed(_no_publication)) => {
-                // PID 1 could not follow a node that starts again in its process, so it has to start a new one.
+                // PID 1 could not follow a restart within this process. So the node ends, and PID 1 has to start a new one.
                 if node.phase.get() == Phase::FirstStage {
                     node.end().await;
                     anyhow::bail!("the fabric was closed during this boot");
@@ -185,7 +186,7 @@ pub(super) struct Stop {
     pub(super) control: CancellationToken,
     pub(super) swarm: CancellationToken,
     pub(super) http: CancellationToken,
-    /// No publication begins while this is locked for writing.
+    /// No publication of an operator's change begins while this is locked for writing.
     pub(super) restart: Arc<RwLock<()>>,
 }
 
@@ -354,7 +355,7 @@ impl Node {
         startup
     }
 
-    /// Stops the node, and waits up to `drain` for its clients. Returns what it starts with when it has `families`.
+    /// Stops the node, and waits up to `drain` for its clients. Returns the `Startup` for a restart with `families`.
     async fn stop_for_new_addresses(mut self, families: Families, drain: Duration) -> Startup {
         let members = self.members.get();
         let leases = self.stop_work().await;
@@ -379,7 +380,7 @@ impl Node {
         startup
     }
 
-    /// Returns what this process starts the stopped node with again.
+    /// Turns the stopped node into the `Startup` with which this process restarts it.
     fn into_startup(self, leases: Vec<LeaseRecord>, sockets: Vec<(SocketRole, OwnedFd)>) -> Startup {
         let may_move = self.site_address.is_some();
         let Self { options, key, own_files, unsaved_heads, link, phase, .. } = self;

@@ -1,4 +1,4 @@
-//! The signals that end a node in order.
+//! Waits for the signals that shut a node down gracefully: SIGTERM, SIGINT and, for `up`, SIGHUP.
 
 use std::io;
 
@@ -25,7 +25,7 @@ impl Signals {
         })
     }
 
-    /// Waits for one of them. Cancel safe.
+    /// Waits for one of the signals. Cancel safe.
     pub(super) async fn next(&mut self) {
         tokio::select! {
             _ = self.terminate.recv() => {}

@@ -40,6 +40,7 @@ impl SiteAddress {
         }
     }
 
+    /// Returns a better address, unless other members are in the node's present subnet. Warns once if the node must stay.
     async fn check(&mut self) -> Option<Ipv4Net> {
         let own = self.options.address;
         let offer = self.services.get().dhcp?.handle.site_offer().await.ok()??;

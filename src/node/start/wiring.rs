@@ -1,4 +1,6 @@
 //! Starts swarm, services and tasks, and gives each its channels. This is the only place that sees all of them.
+//!
+//! A subject is a part of the node's state: a watch channel that one task writes and any task can read.
 
 mod control;
 mod faults;
@@ -218,7 +220,7 @@ struct Views {
     collector: Collector,
 }
 
-/// All that tasks are made of. It exists only during the start.
+/// The shared parts from which the tasks are built. It exists only during the start.
 struct Wiring {
     options: Arc<Options>,
     key: NodeKey,

@@ -32,9 +32,9 @@ pub(crate) struct Boot {
 }
 
 impl Boot {
-    /// Returns when the firmware asked for the answer that it has taken from this node; `None` once it has a kernel.
+    /// Returns when this node saw the firmware's last DHCP message; `None` once the machine has a kernel.
     ///
-    /// An offer alone does not count: a busy standby sends one when the machine has long booted from another node.
+    /// An offer alone does not count: a busy standby node may send one long after the machine has booted from another node.
     pub(crate) fn firmware_request(&self) -> Option<FirmwareRequest> {
         let is_offer = matches!(self.progress.last, Some(LastStep::Offer | LastStep::ProxyOffer));
         (self.progress.is_firmware && !is_offer).then_some(FirmwareRequest(self.asked))
@@ -46,9 +46,9 @@ impl Boot {
 pub(crate) struct FirmwareRequest(pub(crate) Instant);
 
 impl FirmwareRequest {
-    /// Whether the request came after a state of the machine that has this `age`.
+    /// Whether the request is at least as recent as the machine's reported state, which has this `age`.
     ///
-    /// Only then does it show that a kernel has failed. Otherwise the state tells how this very boot went on.
+    /// Only then does the request show that a kernel has failed. Otherwise the state describes a later part of the same boot.
     pub(crate) fn is_after(self, age: Duration, now: Instant) -> bool {
         now.saturating_duration_since(self.0) <= age
     }
@@ -75,9 +75,9 @@ pub(crate) struct BootProgress {
     pub(crate) is_firmware: bool,
     /// The last file that the machine has requested in vain; empty if there is none.
     pub(crate) missing: String,
-    /// What another DHCP server has named in its latest exchange, unless it has loaded a file from this node since.
+    /// The boot file that another DHCP server has named last, unless the machine has loaded a file from this node since.
     pub(crate) other_file: Option<OtherFile>,
-    /// The file for which another DHCP server has sent it to a node.
+    /// The file that another DHCP server has told the machine to load from a node.
     pub(crate) file_at_node: Option<OtherFile>,
     pub(crate) is_u_boot: bool,
 }

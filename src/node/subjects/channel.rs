@@ -1,4 +1,4 @@
-//! The channels between tasks: a value with one writer, and requests that get an answer.
+//! The channels between tasks: subjects (watched values with one writer each), and requests that get an answer.
 
 use std::ops::Deref;
 use std::sync::Arc;
@@ -181,7 +181,7 @@ impl<T> Deref for Shared<T> {
     }
 }
 
-/// The requests to a task, each with the way back for its answer.
+/// The requests to a task, each with the channel for its answer.
 pub(crate) type Requests<Q, A> = mpsc::Receiver<(Q, oneshot::Sender<A>)>;
 
 /// Asks the writer of a subject to change it.

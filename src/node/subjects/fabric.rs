@@ -35,7 +35,7 @@ pub(crate) fn online(members: &[Member], own: Option<Mac>) -> BTreeSet<Mac> {
     members.iter().filter_map(|member| member.info.mac).map(Mac).chain(own).collect()
 }
 
-/// An obstacle and its witnesses.
+/// An obstacle, such as a firewall, that keeps neighbours from reaching a node, and the nodes that report it.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct Blockage {
     pub(crate) obstacle: Obstacle,
@@ -106,7 +106,7 @@ impl NotAdmitted {
 
 /// The settings in force. After a network partition two of them may have the same generation.
 pub(crate) struct ActiveSettings {
-    /// The id of their signed object; `None` for earlier settings that only stand in for undone entries.
+    /// The id of their signed object; `None` for earlier settings that are only read to replace entries that a trial has undone.
     pub(crate) id: Option<ObjectId>,
     pub(crate) signed: Settings,
     pub(crate) configuration: Arc<Configuration>,
@@ -118,7 +118,7 @@ pub(crate) struct ActiveSettings {
 }
 
 impl ActiveSettings {
-    /// Whether `candidate` was made from these settings, so that it is not void.
+    /// Whether `candidate` was made from these settings. A candidate that was made from other settings is void.
     pub(crate) fn is_base_of(&self, candidate: Candidate) -> bool {
         self.id == Some(object_id(candidate.base))
     }
@@ -191,7 +191,7 @@ impl Releases {
         self.own.get().filter(|own| own.id == id).or_else(|| self.held.read(|held| held.get(&id).cloned()))
     }
 
-    /// Returns the loader `name`. Images that only have the default one come last: an operator may have replaced it.
+    /// Returns the loader `name`. Foreign images come last: they have only the default one, which an operator may have replaced.
     pub(crate) fn loader(&self, name: &str) -> Option<BlobRef> {
         let all = self.all();
         let found = all
@@ -248,7 +248,7 @@ impl Rollouts {
         self.by_scope.get(&Scope::Waves).map(|known| &*known.rollout)
     }
 
-    /// Whether at most the steps differ from those of `other`.
+    /// Whether `other` is equal in everything but the steps of the machines.
     pub(crate) fn has_same_plans(&self, other: &Self) -> bool {
         let Self { by_scope, ignored, steps: _, settings } = self;
         *by_scope == other.by_scope && *ignored == other.ignored && *settings == other.settings

@@ -1,4 +1,4 @@
-//! The faults that this node's tasks have found in it. Each task writes only its own part of the subject.
+//! The faults that this node's tasks have found in it. The tasks share one channel, and each writes only its own slot.
 
 use std::sync::Arc;
 

@@ -10,12 +10,13 @@ use model::units::{human_bytes, human_seconds};
 use pxe::dhcp::Standing;
 use serde::{Deserialize, Serialize};
 
-/// How many nodes must report an obstacle before it takes a node out of service.
+/// How many nodes must report that they cannot reach a node before that node is taken out of service.
 pub(crate) const WITNESSES: usize = 2;
 
 /// Whether this node boots machines, and what it has found wrong with itself.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct Fitness {
+    /// Whether the node serves as usual, is only a reserve, or answers nothing.
     pub(crate) standing: Standing,
     pub(crate) faults: Vec<Fault>,
     pub(crate) is_revoked: bool,
@@ -40,7 +41,7 @@ impl Fitness {
         if self.is_stopped { Standing::Silent } else { self.standing }
     }
 
-    /// Whether the node answers DHCP in its turn.
+    /// Whether the node answers DHCP as usual: it has not stepped back, and DHCP is not stopped.
     pub(crate) fn answers(&self) -> bool {
         self.dhcp_standing() == Standing::Serving
     }

@@ -1,4 +1,4 @@
-//! The foreign images that machines have started from this node.
+//! Remembers the foreign (third-party) images that machines have started from this node.
 
 use std::collections::BTreeMap;
 use std::net::IpAddr;
@@ -9,7 +9,7 @@ use fabric::id::ObjectId;
 /// Most clients that are remembered. The earliest start is forgotten first.
 const MAX_CLIENTS: usize = 4096;
 
-/// The last start of each client. An order for one boot is over by then, and no longer names the release.
+/// The image that each client has started last. A one-time boot ends with the start, so it cannot name the release afterwards.
 #[derive(Default)]
 pub(crate) struct ForeignClients(BTreeMap<IpAddr, Start>);
 

@@ -67,7 +67,8 @@ pub(crate) struct Options {
     pub(crate) release: Option<ObjectId>,
     /// The epoch of the signed heads when the machine booted.
     pub(crate) epoch: u64,
-    /// The seal of the signed image that runs, while the node only finds out whether it is the right one.
+    /// The seal of the running signed image: a hash by which that image recognises its release.
+    /// Set only while the node finds out whether the machine has booted the right image.
     pub(crate) unchecked: Option<Hash>,
     /// The limit of `bootfabric.root-cache`, in bytes.
     root_cache: Option<u64>,

@@ -31,7 +31,7 @@ pub(crate) struct Services {
     pub(crate) address_problem: Option<String>,
     pub(crate) tftp: Option<Shared<TftpCounters>>,
     pub(crate) dhcp: Option<Shared<Dhcp>>,
-    /// Whether all that are wanted have started, so that the node boots others.
+    /// Whether all required services have started, so that the node boots other machines.
     pub(crate) serves_boot: bool,
 }
 

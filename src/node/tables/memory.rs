@@ -1,7 +1,7 @@
 //! A swarm in memory, for tests of tasks in tokio's paused time.
 //!
 //! All nodes share one table, so a record reaches them at once. A record with a lifetime expires by tokio's clock. One
-//! without stays, and no record gives way to a successor.
+//! without a lifetime stays. Unlike the real swarm, this one never replaces a dead author's record with another node's.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;

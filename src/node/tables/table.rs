@@ -1,4 +1,4 @@
-//! The table of records, without their types.
+//! The interface to the swarm's table of replicated records, as undecoded bytes.
 
 use async_trait::async_trait;
 use fabric::id::NodeId;
@@ -10,12 +10,12 @@ use crate::topic::{DONE_ORDERS, ENDED_MARKS};
 
 /// Reads the records of all nodes, and writes those of this one. [`SwarmHandle`] describes the methods.
 ///
-/// Records outlast their author by days, so it leaves out those of revoked members.
+/// Records outlast their author by days, so reads leave out the records of revoked members.
 #[async_trait]
 pub(crate) trait RecordTable: Send + Sync {
     /// Returns the author of the records that this node writes.
     fn author(&self) -> NodeId;
-    /// Leaves out what [`Self::records`] leaves out.
+    /// Removes the records of revoked members, as [`Self::records`] does.
     fn remove_revoked(&self, records: &mut Vec<Record>);
     async fn records(&self, topic: u8) -> Vec<Record>;
     async fn put_records(&self, records: Vec<NewRecord>) -> Result<(), RecordError>;
@@ -44,7 +44,7 @@ impl RecordTable for SwarmHandle {
     }
 
     fn remove_revoked(&self, records: &mut Vec<Record>) {
-        // Without these, an installer would run twice, and a mark would return.
+        // These two topics count even from a revoked author. Otherwise an installer would run twice, and a mark would return.
         let is_kept = |record: &Record| {
             record.author == self.node() || [DONE_ORDERS, ENDED_MARKS].contains(&record.topic)
         };

@@ -1,4 +1,4 @@
-//! The records of one topic as a typed value, which a task can wait for like a subject.
+//! Presents the records of one topic (one kind of record, such as leases) as a typed value whose changes a task can await.
 
 use std::marker::PhantomData;
 use std::ops::Deref;
@@ -147,7 +147,8 @@ impl RawTopic {
         Record { topic, key, value, author: self.topics.table.author(), age: Duration::ZERO }
     }
 
-    /// Adds the `written` records to the news. After an error, the table may have only some of them.
+    /// Delivers the `written` records to the subscribers.
+    /// After an error the table may have only some of the records, so the subscribers must read the whole topic again.
     fn note_write(&self, written: &[Record], result: Result<(), RecordError>) -> Result<(), RecordError> {
         match result {
             Ok(()) => written.iter().for_each(|record| self.subscribers().deliver(record)),
@@ -172,7 +173,7 @@ impl RawTopic {
         self.note_write(&written, self.topics.table.put_records(records).await)
     }
 
-    /// Replicates records that give way to their successors when this node is dead.
+    /// Replicates records that other nodes' records may replace once this node is dead.
     pub(crate) async fn write_replaceable(
         &self,
         records: Vec<(NewRecord, Succession)>,

@@ -14,7 +14,7 @@ use fabric::swarm::{MemberInfo, OwnRoot, Record};
 use fabric::trust::Release;
 use model::foreign;
 
-/// The value of a record whose author has the thing that the key names. An empty value withdraws that.
+/// The value of a record whose author holds the content that the key names. An empty value withdraws that claim.
 pub(crate) const HELD: [u8; 1] = [1];
 
 /// What nodes have written about each root: true if they have it, false if they had it. Some of them may be offline.

@@ -1,4 +1,6 @@
-//! Fetches verified chunks from a list of nodes, without the exchange and without a store. They need not be peers.
+//! Fetches verified chunks over HTTP from a list of nodes, which need not be peers.
+//!
+//! Uses neither a store nor the exchange (the usual transfer of chunks between peers).
 
 use std::collections::{HashMap, HashSet};
 use std::net::SocketAddr;
@@ -16,7 +18,7 @@ use machine::lazy_root::Holder;
 
 use super::ranking::{Outcome, Ranking};
 
-/// The right chunks of an answer, and how the request has ended.
+/// The verified chunks of an answer, and how the request has ended.
 type Answer = (Vec<Vec<u8>>, Outcome);
 
 /// The nodes to ask, and the connections to them.
@@ -44,7 +46,7 @@ impl DirectDownloader {
 
     /// Asks `holder` for `chunks`, and other nodes too if it is late.
     ///
-    /// Returns the chunks that are right, up to the first that is not, and how the request to `holder` has ended.
+    /// Returns the verified chunks up to the first wrong one, and how the request to `holder` has ended.
     pub(crate) async fn fetch(&mut self, holder: Holder, index: &BlobIndex, chunks: Range<u32>) -> Answer {
         let began = Instant::now();
         let bytes = index.byte_range(chunks.clone().into()).map_or(0, |range| range.end - range.start);

@@ -1,8 +1,8 @@
 //! Speeds up a slow download with chunks from nodes that have the blob but are not neighbours.
 //!
-//! The exchange reaches only neighbours. If they send too little, this downloads [directly](super::direct) from the nodes that
-//! [have the content](super::copies), and hands the chunks to the exchange, which passes them on. That needs no place among
-//! a holder's peers, which in a large fabric may all be taken.
+//! The exchange (the usual transfer of chunks) reaches only neighbours, the connected peers. If they send too little, this
+//! downloads [directly](super::direct) from the holders, the nodes that [have the content](super::copies). It hands the chunks
+//! to the exchange, which passes them on. That needs none of a holder's peer slots, which in a large fabric may all be taken.
 
 use std::collections::{BTreeMap, HashSet};
 use std::ops::Range;
@@ -106,7 +106,8 @@ impl DistantFetcher {
 
     /// Returns for how many windows the neighbours may send too little.
     ///
-    /// In a crowd, only the node with the lowest id among its neighbours goes ahead, so that the holders send few copies.
+    /// When many nodes download at once, only the one with the lowest id among its neighbours starts a direct download early.
+    /// So the holders send few copies.
     async fn allowed_poor_windows(&self, blob: &Blob, priority: Priority) -> u32 {
         let holdings = self.exchange.holdings(blob.id()).await;
         let is_near = holdings.iter().any(|holding| holding.chunks == blob.index().count());

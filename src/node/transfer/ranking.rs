@@ -4,7 +4,7 @@
 //! leaves out nodes that have failed lately.
 //!
 //! A request that takes long is *raced*: the next node gets it too, and the download stays with the faster one. That
-//! needs no idea of the right speed. If all are equally slow, the first wins by its head start, and races pause.
+//! needs no estimate of the possible speed. If all are equally slow, the first wins by its head start, and races pause.
 
 use std::collections::{HashMap, HashSet};
 use std::time::{Duration, Instant};

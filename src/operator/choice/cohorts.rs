@@ -41,9 +41,10 @@ impl Cohort {
 }
 
 impl<'a> Chooser<'a> {
-    /// Returns each machine for which `decide` has a number, with that. `None` stands for unlisted machines.
+    /// Returns each machine for which `decide` returns a number, together with that number.
+    /// The name `None` stands for unlisted machines.
     ///
-    /// Asks only once for all machines that have the same image, groups and rollouts.
+    /// Calls `decide` only once for all machines that have the same image, groups and rollouts.
     fn for_each_machine(
         &self,
         decide: &mut dyn FnMut(Option<&'a str>) -> Option<usize>,

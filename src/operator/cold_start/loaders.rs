@@ -30,7 +30,8 @@ pub fn file_to_find(written: &str, is_in_image: impl Fn(&str) -> bool) -> Option
     (!is_built_in).then_some(name)
 }
 
-/// Returns the name that a client requests; `None` if the client decodes or fills in what is `written`.
+/// Returns the name that a client requests for a loader `written` like this in the configuration.
+/// Returns `None` if it has a `%` escape or a `$` variable, which the client would decode or fill in.
 #[must_use]
 pub fn requested_name(written: &str) -> Option<String> {
     (!written.contains(['%', '$'])).then(|| written.replace('\\', "/").trim_start_matches('/').to_owned())

@@ -54,12 +54,12 @@ pub enum NeedReason {
     Pinned,
     /// `rollout back` returns this group to the version.
     WayBack(String),
-    /// The last `rollout back` has left it. An operator may want to examine it, or to try it again.
+    /// The last `rollout back` has moved machines off the version. An operator may want to examine it, or to try it again.
     Abandoned,
 }
 
 impl NeedReason {
-    /// Whether nodes must be able to boot the version. The others only have to exist on an operator's computer.
+    /// Whether nodes must be able to boot the version. Otherwise it only has to exist on an operator's computer.
     #[must_use]
     pub fn is_use(&self) -> bool {
         match self {

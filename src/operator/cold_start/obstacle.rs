@@ -24,9 +24,9 @@ pub enum Obstacle {
         /// The loader's file.
         file: String,
     },
-    /// The list is to admit the machine, and has no membership for it.
+    /// Members are to admit the machine because the configuration lists it, but no membership is signed for it.
     NoMembership,
-    /// The list is to admit the machine, and has another MAC address for it.
+    /// Members are to admit the machine because the configuration lists it, but it is listed with another MAC address.
     OtherNic,
     /// An operator would have to admit the machine.
     NotAdmitted,

@@ -1,4 +1,4 @@
-//! Chooses the obstacles that need a person now.
+//! Chooses which obstacles to a cold start an operator must act on, and groups the machines by obstacle.
 
 use std::collections::BTreeMap;
 

@@ -16,7 +16,7 @@ use self::moves::{Boots, Move, all_versions};
 use crate::choice::Cohort;
 use crate::cold_start::ColdStart;
 
-/// The generation of each part of a program, such as `grub` and `grub.debian`.
+/// The SBAT generation of each part of a program, such as `grub` and `grub.debian`. A shim revokes older generations.
 pub type Generations = BTreeMap<String, u32>;
 
 /// Returns the first part in `own` that has a later generation in `other`, as `NAME,GENERATION`.
@@ -115,6 +115,7 @@ impl ColdStart<'_> {
     }
 }
 
+/// Returns the risks for machines that may boot the versions `old` before a change, and `new` after it.
 fn risks(Move { old, new }: &Move, shims: &Shims) -> Vec<Risk> {
     let mut both = old.clone();
     both.extend(new.clone());
@@ -153,13 +154,15 @@ fn chains<'a>(releases: impl Iterator<Item = &'a ObjectId>, shims: &'a Shims) ->
     found.filter_map(|(label, chain)| Some((label.as_str(), chain.as_ref()?))).collect()
 }
 
+/// Returns a risk if one of the shims that a machine may have `started` revokes a part of `chain`.
 fn revoked(label: &str, chain: &Chain, started: &[(&str, &Chain)]) -> Option<Risk> {
     let (other, part) =
         started.iter().find_map(|(other, known)| Some((*other, older(&chain.own, &known.least)?)))?;
     Some(Risk::Revoked { label: label.to_owned(), other: other.to_owned(), part })
 }
 
-/// Covers the shims that are not known here: those of removed versions, and of a system on the disk.
+/// Returns a risk if a part of `chain` is older than in a `replaced` version.
+/// A shim that is not known here may have revoked that part: the shim of a removed version, or of a system on the disk.
 fn outdated(label: &str, chain: &Chain, replaced: &[(&str, &Chain)]) -> Option<Risk> {
     let (other, part) =
         replaced.iter().find_map(|(other, known)| Some((*other, older(&chain.own, &known.own)?)))?;

@@ -18,7 +18,7 @@ use crate::store_plan::Build;
 /// A version that an operator has removed, or whose key is revoked, has no head. So it is in neither set, and goes at once.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Usage {
-    /// The releases with a [need](ColdStart::needs) that is a use.
+    /// The releases that nodes must be able to boot, according to their [needs](ColdStart::needs).
     pub chosen: BTreeSet<ObjectId>,
     /// The other releases that a head names.
     pub replaced: BTreeSet<ObjectId>,

@@ -52,7 +52,7 @@ impl HeadDescriber<'_> {
         let words = match Decision::of(head) {
             Decision::Config => self.settings(target?),
             Decision::Version { image, version, arch } => match target {
-                // Twins only accompany an upgrade.
+                // Skip the second heads that `bootfabric upgrade` gives a version: they only accompany the upgrade.
                 _ if version.ends_with(builds::ON_TRIAL) => return None,
                 Some(id) if builds::plain(version, id) != version => return None,
                 Some(id) => {

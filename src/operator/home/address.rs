@@ -28,7 +28,7 @@ pub struct LastAddress {
 }
 
 impl LastAddress {
-    /// Reads them from the directory of a `store`; `None` if they are missing or damaged, or belong to another NIC.
+    /// Reads the settings from the directory of a `store`. Returns `None` if they are missing, damaged, or of another NIC.
     #[must_use]
     pub fn read(store: &Path, mac: Mac) -> Option<Self> {
         serde_json::from_slice::<Self>(&std::fs::read(store.join(FILE)).ok()?)
@@ -36,7 +36,7 @@ impl LastAddress {
             .filter(|last| last.mac == mac)
     }
 
-    /// Writes them into the directory of a `store`, unless they are there.
+    /// Writes the settings into the directory of a `store`, unless they are there.
     ///
     /// # Errors
     /// If the file cannot be written. The old one then stays.

@@ -8,7 +8,7 @@
 //! | `objects/ID` | the objects |
 //! | `blobs/ID` | the complete blobs, index blobs first. The others lack the chunks that came earlier in the file |
 //!
-//! Format 1 has every blob whole.
+//! An index blob holds the index of another blob, if that index is too long for an object. Format 1 has every blob whole.
 //!
 //! The manifest leads to a hash of every member, so a restore finds any damage and any missing part.
 
@@ -48,7 +48,7 @@ pub use replace::is_replaceable;
 const MAGIC: &str = model::secrets::BACKUP;
 /// The format that this program writes.
 const FORMAT: &str = "2";
-/// The earlier one, which it reads too.
+/// The earlier format, which this program reads too.
 const WHOLE_BLOBS: &str = "1";
 /// Name of the member with the signed heads.
 const SIGNED_HEADS: &str = "signed-heads";

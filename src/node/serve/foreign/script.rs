@@ -1,8 +1,8 @@
 //! Renders the iPXE script that boots a foreign image, or the local disk.
 //!
 //! The script loads everything from the node that wrote it, and reports there just before it starts the image. So a
-//! download that fails does not use up an order to boot once. After a failure it requests a new script.
-//! If the node refuses to end the order, the script asks the other nodes first: one of them may have seen its DHCP.
+//! download that fails does not use up an order (a one-time boot). After a failure it requests a new script.
+//! If the node refuses to end the order, the script asks the other nodes first: one may have seen the machine's DHCP request.
 
 use std::fmt::Write as _;
 use std::net::SocketAddr;

@@ -1,4 +1,6 @@
-//! Checks that the machine itself ends its one-time boot. Its script is public, so anybody knows the request for that.
+//! Checks that the request to end a one-time boot (an order) comes from the machine that the order names.
+//!
+//! The machine's script is public, so anybody can read that request there.
 
 use std::net::Ipv4Addr;
 

@@ -1,4 +1,4 @@
-//! Sums up the operator's own files, so that `status` can name nodes whose files differ.
+//! Computes a digest of the operator's own files (`up --files`), so that `status` can name nodes whose files differ.
 //!
 //! [`FilesSurvey`] reads `release` and `held`. It alone writes `own_files`.
 

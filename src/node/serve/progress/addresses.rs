@@ -15,7 +15,7 @@ pub(super) fn lacks_an_address(Boots(boots): &Boots) -> bool {
     boots.values().any(|boot| boot.progress.last == Some(LastStep::ProxyOffer))
 }
 
-/// Gives `address` to the neighbour `mac`, while some machine lacks one.
+/// Records that the machine `mac` from the ARP table has `address`. Does nothing unless some machine's address is unknown.
 pub(crate) fn learn_address(boots: &mut Boots, address: Ipv4Addr, mac: Mac) {
     if lacks_an_address(boots)
         && let Some(boot) = boots.0.get_mut(&mac.to_string())

@@ -1,4 +1,4 @@
-//! What the transfers of files say about a boot.
+//! Derives the stage and the failures of a boot from the files that the machine requests.
 
 use std::time::Instant;
 
@@ -62,7 +62,7 @@ fn record_transfer(boot: &mut Boot, transfer: &Transfer) {
         _ => shown.to_owned(),
     };
     if stage == Some(BootStage::Kernel) && transfer.ending == Ending::Busy {
-        // In a crowd most requests end like this.
+        // When many machines boot at once, most requests end like this, so it is no failure.
         reach(&mut boot.progress, BootStage::Script, None);
         boot.progress.last = Some(LastStep::File);
     } else if let Some(stage) = stage {
@@ -74,7 +74,8 @@ fn record_transfer(boot: &mut Boot, transfer: &Transfer) {
 
 /// Records the transfer of a file of `up --files` that belongs to no stage.
 ///
-/// The first one is a loader or a script of the operator's own. If that loads more, it boots another system.
+/// The first such file is the operator's own loader or script. A further one means that the machine boots another system.
+/// The stage advances only if the transfer `counts`: it has sent content, and is part of the current boot.
 fn record_own_file(boot: &mut Boot, name: &str, counts: bool) {
     FILE.clone_into(&mut boot.step);
     if !counts || is_probe(name) || boot.progress.failure.is_some() {

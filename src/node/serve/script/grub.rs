@@ -1,6 +1,6 @@
 //! Renders the boot script as a configuration of GRUB.
 //!
-//! The script loads by TFTP, because the signed GRUB of Debian has no HTTP. So the script cannot wait for its turn at a
+//! The script loads by TFTP, because the signed GRUB of Debian has no HTTP. So the script cannot wait for a download slot at a
 //! busy peer, and goes on to the next peer. Once the kernel is loaded, a retry loads only the first stage: under Secure
 //! Boot, Debian 12's GRUB frees the memory of a second kernel.
 

@@ -10,8 +10,8 @@ use model::families::number_in;
 
 use crate::subjects::Member;
 
-/// Returns the HTTP services that the script of `client` names, and how many of them are in its `rack`.
-/// `author` is the HTTP service and the rack of this node.
+/// Returns the HTTP services that the script of `client` names, and how many are mates (in its `rack`).
+/// `author` is the HTTP service and the rack of this node, which writes the script; `None` leaves this node out.
 pub(crate) fn boot_peers(
     author: Option<(SocketAddr, &str)>,
     members: &[Member],

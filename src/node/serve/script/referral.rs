@@ -40,7 +40,7 @@ pub(crate) fn only_as_last_resort(script: &str, others: &[SocketAddr]) -> String
     script.replacen('\n', &format!("\n{}", ask_others(others, "")), 1)
 }
 
-/// Makes an iPXE for arm64 leave `script`, and request its own from `base`. Other clients save that request.
+/// Makes an iPXE for arm64 leave `script`, and request its own from `base`. Other clients need no second request.
 pub(crate) fn only_for_x86(script: &str, base: &str) -> String {
     let guard = format!("\niseq ${{buildarch}} arm64 && chain --replace {base}/boot.ipxe?{IDENTITY} ||\n");
     script.replacen('\n', &guard, 1)

@@ -22,7 +22,7 @@ use crate::start::running::Stop;
 use crate::subjects::ObservedWriters;
 
 impl Wiring {
-    /// Starts the tasks that only take notes. Returns the model of the whole fabric.
+    /// Starts the tasks that only record what they observe. Returns the model of the whole fabric.
     pub(super) fn start_observing(
         &mut self,
         ObservedWriters { fetched, history }: ObservedWriters,

@@ -24,7 +24,7 @@ impl Wiring {
             heads: read.heads.clone(),
             host_keys: self.topics.get(),
         });
-        // The process that is being upgraded has said all this, and says it again afterwards.
+        // A stand-in serves only during `node upgrade`. The upgraded process runs the following checks before and afterwards.
         if self.options.role.is_stand_in() {
             return;
         }

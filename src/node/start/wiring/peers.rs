@@ -31,7 +31,7 @@ use crate::serve::steps::Steps;
 use crate::subjects::{FabricWriters, MarkWriters, NeighbourWriters, SearchWriters, requests};
 
 impl Wiring {
-    /// Starts the task that remembers the ends of marks.
+    /// Starts the task that remembers which marks (off, or in repair) a boot has ended.
     pub(super) fn start_marks(&mut self, MarkWriters { ended_marks }: MarkWriters) {
         let is_on_disk = self.options.role.stores_on_disk();
         let memory = Saved::read(is_on_disk.then(|| self.store.path().join(operator::marks::ENDS_FILE)));
@@ -164,7 +164,7 @@ impl Wiring {
             problem: write.settings_problem,
             last: last_settings.into(),
         };
-        // Before DHCP starts: the first values were set without the signed heads.
+        // The initial settings were set without the signed heads, so correct their UEFI files before DHCP starts.
         if let Some(active) = applier.with_new_uefi_files() {
             applier.settings.set(Some(active));
         }

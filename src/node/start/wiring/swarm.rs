@@ -1,4 +1,4 @@
-//! Starts the swarm and the exchange, which all tasks need.
+//! Starts the swarm and the exchange (the transfer of chunks between peers), which all tasks need.
 
 use std::net::{SocketAddr, SocketAddrV4};
 use std::sync::Arc;

@@ -1,4 +1,4 @@
-//! Decides which chunks of a blob a backup stores, and which it has already.
+//! Deduplicates a backup: decides which chunks of a blob it stores, and which occur earlier in the file.
 //!
 //! The writer and the reader derive that from the indexes alone, so the file needs no table for it.
 

@@ -64,7 +64,7 @@ pub(super) fn verify(path: &Path, bars: Bars<'_>) -> anyhow::Result<Contents> {
 
 /// Reads and verifies the whole backup at `path`, and puts its objects and blobs into `store`.
 ///
-/// `before_blobs` may end that before the long part. `bar` starts the progress of so many bytes.
+/// `before_blobs` runs before the blobs are read, and its error aborts the read. `bar` starts a progress bar for so many bytes.
 pub(super) fn read(
     path: &Path,
     store: Option<&Store>,
@@ -88,7 +88,8 @@ pub(super) fn read(
     Ok(contents)
 }
 
-/// Reads the second of the two empty blocks. The search for another member has read the first, if it `is_last`.
+/// Checks that the archive ends with tar's two empty blocks, by reading the second.
+/// `is_last` says that the search for another member has found none, and so has read the first.
 fn check_end(path: &Path, is_last: bool, archive: Archive) -> anyhow::Result<()> {
     let rest = io::copy(&mut archive.into_inner().take(BLOCK), &mut io::sink())?;
     ensure!(is_last && rest == BLOCK, damaged(path, "its end is missing"));
