@@ -8,7 +8,7 @@ use crate::version::Version;
 /// The file of a first stage with its [`ProgramStamp`]. Those of 0.6.0 and earlier releases lack it.
 pub const STAMP_FILE: &str = "etc/bootfabric/program.json";
 
-/// The file of a first stage with the ids of the builds that upgrades have replaced by it, one on each line.
+/// The file of a first stage that lists the earlier builds of its image version, which upgrades have replaced. One id per line.
 pub const EARLIER_BUILDS_FILE: &str = "etc/bootfabric/earlier-builds";
 
 /// Identifies the program of a first stage.

@@ -1,4 +1,4 @@
-//! The memory that a machine needs for a release.
+//! Estimates the memory that a machine needs to boot a release (one build of an image).
 
 use fabric::trust::{Release, RootMode};
 
@@ -60,7 +60,8 @@ pub fn cached_mib(release: &Release, cache: u64) -> u64 {
     blobs.div_ceil(1 << 20).saturating_add(BESIDE_BLOBS_MIB)
 }
 
-/// MiB of memory that a machine needs to boot `release` with its own arguments. A share of the memory counts as all.
+/// Returns the MiB of memory needed to boot `release` with the release's own kernel arguments.
+/// A root cache lowers the result only if its size is given in bytes, not as a percentage.
 pub fn declared_mib(release: &Release) -> u64 {
     let line = Parsed::read(&release.cmdline).line;
     match line.root_cache {

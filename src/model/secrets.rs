@@ -19,7 +19,7 @@ pub const BACKUP: &str = "bootfabric-backup-";
 
 /// Shortest run of Base64 or hexadecimal digits that is taken for a key.
 const KEY_LENGTH: usize = 40;
-/// A file is text if it has no zero byte among so many.
+/// A file counts as text if this many bytes at its start contain no zero byte.
 const TEXT_HEAD: usize = 4096;
 
 /// What comes in front of a private key, and within how many bytes the key itself must begin.
@@ -93,7 +93,7 @@ pub fn find(path: &str, content: &[u8]) -> Option<Found> {
     find_key(content).or_else(|| passwords::find(path, content))
 }
 
-/// As [`find`], but also reads UTF-16, and what a compressed file contains. That can start a program.
+/// Works like [`find`], but also decodes UTF-16 and decompresses the file. This may run `gzip`, `xz` or `bzip2`.
 pub fn find_unpacked(path: &str, content: &[u8]) -> Option<Found> {
     if is_utf16(content) {
         return find(path, decode_lossy(content).as_bytes());

@@ -61,7 +61,7 @@ pub fn loader<'a>(release: &'a Release, name: &str) -> Option<&'a BlobRef> {
     release.loaders.iter().find(|loader| loader.name == name).map(|loader| &loader.blob)
 }
 
-/// Returns the seal by which a signed image recognises its release.
+/// Returns the seal: a hash of a release's main fields, by which a signed image recognises it.
 /// The image cannot hold the release's id, because the release holds the image's hash.
 #[must_use]
 pub fn seal(release: &Release) -> Hash {
@@ -119,7 +119,7 @@ impl SignedImage {
     }
 }
 
-/// What the heads record about a signed image. An archive has it as a note.
+/// What the heads record about a signed image. When its head is archived, the archive stores this as a note (opaque bytes).
 struct Record {
     /// The name of its head.
     head: String,
@@ -134,6 +134,7 @@ fn short(certificate: Hash) -> [u8; 4] {
 }
 
 impl Record {
+    /// Returns the records whose heads are not archived.
     fn in_table(heads: &Heads) -> impl Iterator<Item = Self> {
         heads.below(SIGNED).filter_map(|known| {
             let sha256 = known.head.target?;

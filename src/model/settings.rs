@@ -1,4 +1,6 @@
-//! The fabric's signed settings in a store: the current ones, their configuration, and earlier ones for the log.
+//! Reads and writes the fabric's signed settings in a store: the current ones, their configuration, and the log.
+//!
+//! The log is the history of earlier settings. Store heads protect its entries from garbage collection.
 
 use std::path::Path;
 
@@ -12,7 +14,7 @@ use fabric::trust::{
 
 /// Name of the store's head that points to the signed settings.
 pub const SETTINGS_HEAD: &str = "config";
-/// Name of the store's head that points to the release that bare machines boot.
+/// Name of the store's head that points to the node's own release.
 pub const RELEASE_HEAD: &str = "release";
 
 /// Name of the store's head that points to the configuration.
@@ -105,7 +107,8 @@ pub fn remember_settings(store: &Store, id: ObjectId, settings: &Settings) -> an
     store.set_head(&name, &id)?;
     let names = store.heads()?.into_iter().map(|(name, _)| name).filter(|name| name.starts_with(EARLIER));
     let (files, mut settings): (Vec<_>, Vec<_>) = names.partition(|name| name.ends_with(FILES));
-    // Generations above the active one go first: only a revoked key leaves them, and they would stay for ever.
+    // Evict generations above the active one first: only a revoked key leaves them, and they would stay for ever.
+    // Then evict settings that were replaced by signing them again, and then the oldest.
     let generation = |name: &str| name.split('.').nth(1).and_then(|digits| digits.parse::<u64>().ok());
     let active = store.head(SETTINGS_HEAD)?.map(|id| id.to_string());
     let active = settings.iter().find(|name| active.as_ref().is_some_and(|id| name.ends_with(id)));

@@ -1,8 +1,8 @@
-//! Text for terminals: what other machines and programs have written, and tables.
+//! Formats text for terminals: sanitises what other machines and programs have written, and aligns tables.
 
 use std::fmt::{self, Write};
 
-/// A cell that is wider moves only the rest of its own row.
+/// Maximum width of a column. A wider cell shifts only the rest of its own row.
 const WIDEST_COLUMN: usize = 72;
 
 /// Text from outside. It prints a space for each character that could control a terminal, or hide or reverse text.

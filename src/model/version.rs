@@ -20,7 +20,7 @@ pub const FIRST_EDITION: u32 = 1;
 /// See [`set_commit`].
 static COMMIT: OnceLock<&str> = OnceLock::new();
 
-/// Names the commit that the program was built from. Were it compiled into this crate, each edit would rebuild all others.
+/// Sets the commit that the program was built from. As a constant in this crate, it would rebuild all others after each edit.
 pub fn set_commit(commit: &'static str) {
     COMMIT.get_or_init(|| commit);
 }

@@ -3,8 +3,8 @@
 //! A client sends one line with a JSON [`Request`] and gets one line back; for [`Request::Events`] one for each event,
 //! for [`Request::HandOver`] the node's state and sockets. Only root may connect (mode 0600).
 //!
-//! This file has the protocol. `requests` answers the clients, `commands` PID 1, and `pages` requests over HTTP.
-//! `fleet` keeps the model of the whole fabric for all of them, and `page` shows it to browsers.
+//! This file defines the protocol. `requests` answers the socket's clients, `commands` answers PID 1, and `pages` answers
+//! HTTP requests. `fleet` maintains a model of the whole fabric, and `page` shows that model to browsers.
 
 mod boot_once;
 pub(crate) mod commands;
@@ -93,7 +93,7 @@ pub enum Request {
     /// Fetch what the peers know, for a command that is about to sign. The answer is a
     /// [`Contact`](crate::peers::publish::Contact).
     CatchUp,
-    /// The boots that machines are in, by their MAC addresses. Each start of a kernel has another number.
+    /// A number for each machine's current boot, by MAC address. The number changes with each start of a kernel.
     Boots,
     /// Whether a node serves this file with `up --files`, or may do so.
     ServesFile {
@@ -308,7 +308,7 @@ pub fn ask_node<T: DeserializeOwned>(
     serde_json::from_str(&line).context("the node and this command have different versions")
 }
 
-/// Is not generic, so that the program has the code for the runtime only once.
+/// Runs `ask_line` on a new runtime, and blocks. Not generic, so that the runtime's code is compiled only once.
 fn wait_for_line(state: &Path, request: &Request, deadline: Option<Duration>) -> anyhow::Result<String> {
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
     let runtime = runtime.context("cannot start the runtime")?;

@@ -14,12 +14,13 @@ use parking_lot::Mutex;
 /// Most answers that are remembered. A fabric has few versions in use, and fewer values of `init=`.
 const MAX_KNOWN: usize = 256;
 
-/// Looks into the roots of a store, once for each question.
+/// Finds defects: reasons why a release cannot boot with a machine's settings. Caches what it reads from the store.
 #[derive(Debug)]
 pub struct DefectFinder {
     fabric: Fabric,
     /// The root and the kernel arguments of each release.
     roots: Mutex<BTreeMap<ObjectId, (BlobId, ImageLine)>>,
+    /// Whether a root contains a program, by the root's blob and the program's name.
     programs: Mutex<BTreeMap<(BlobId, String), bool>>,
 }
 
@@ -58,7 +59,7 @@ impl DefectFinder {
     }
 }
 
-/// Returns the value of `key` in `known`, or else what `find` finds.
+/// Returns the value of `key` from the cache `known`. On a miss, calls `find` and caches its result, unless that is `None`.
 fn remembered<K: Ord, V: Copy>(
     known: &Mutex<BTreeMap<K, V>>,
     key: K,

@@ -1,6 +1,6 @@
-//! Files for many machines, without a fabric: `bootfabric seed` and `bootfabric fetch`.
+//! Distributes a file to many machines, without a fabric: `bootfabric seed` and `bootfabric fetch`.
 //!
-//! The machines form a small swarm of their own, which a [`Ticket`] gives access to. It names the file by its hash, so
+//! The machines form a small swarm of their own, which a [`Ticket`] gives access to. The ticket names the file by its hash, so
 //! peers need not be trusted. Store, swarm, exchange and HTTP service are those of a node.
 //!
 //! | part | owns |

@@ -22,7 +22,7 @@ const ENDINGS: [&str; 12] = [
     "passwordcrypted",
     "wirelesswpa",
 ];
-/// Last words of such names that are also the ends of ordinary words, such as `bypass`.
+/// Endings that mark a secret only as a whole word, because ordinary words such as `bypass` end in them too.
 const WORDS: [&str; 3] = ["pass", "pw", "pwd"];
 
 /// A kernel argument that contains a secret. Only its name is ever printed.

@@ -33,14 +33,14 @@ const LINES: [(&str, &str); 20] = [
     ("root-password=", "password"),
     ("root-password-hashed=", "password hash"),
     ("root_password_hashed=", "password hash"),
-    // `nsswitch.conf` has this word too.
+    // `nsswitch.conf` has `passwd:` lines too, so these require the `$` that begins a hash.
     ("passwd:$", "password hash"),
     ("passwd:\"$", "password hash"),
     ("passwd:'$", "password hash"),
     ("d-inetcfg/wireless_wpastring", "Wi-Fi password"),
 ];
 
-/// What a password follows anywhere in a line, or in the next ones: for Ignition, Windows and cloud-init.
+/// Keywords of Ignition, Windows and cloud-init that count anywhere in a line. The password follows there or in the next lines.
 const WORDS: [(&str, &str); 3] = [
     ("\"passwordHash\":", "password hash"),
     ("<AdministratorPassword>", "password"),
@@ -100,7 +100,8 @@ fn has_hash(line: &str) -> bool {
     !hash.is_empty() && !hash.starts_with(['*', '!'])
 }
 
-/// Looks at the beginning of a line, and at the rest if a secret `may_be_inside`.
+/// Returns a description of the secret in `line`, by the rules that apply to every file.
+/// `may_be_inside` is false if the file has no URL and none of `WORDS`, which skips those two searches.
 fn in_any_file(line: &str, may_be_inside: bool) -> Option<&'static str> {
     let command = line.split_whitespace().next().filter(|word| !word.starts_with('#'))?;
     if may_be_inside && let Some((_, words)) = WORDS.iter().find(|(word, _)| line.contains(word)) {

@@ -18,7 +18,7 @@ const HARMLESS: &str = "bootfabric. BOOT_IMAGE acpi amd_iommu apparmor console c
 pub(super) const SWITCHES: [&str; 9] = ["0", "1", "yes", "no", "on", "off", "true", "false", REMOVED];
 /// Parts of the names of secrets, in front of `=` or as an option.
 const NAMES: [&str; 8] = ["pass", "pwd", "secret", "token", "credential", "psk", "auth", "key"];
-/// Ends of such names in front of a colon. They are fewer, because sentences have colons too.
+/// Endings of the names of secrets in front of a colon. Stricter than `NAMES`, because sentences have colons too.
 const LABELS: [&str; 8] =
     ["password", "passwd", "passphrase", "secret", "token", "authorization", "api-key", "api_key"];
 /// Programs with an option that takes a password, and whose name does not say so.
@@ -26,7 +26,7 @@ const OPTIONS: [(&str, &str); 4] =
     [("curl", "-u"), ("curl", "--user"), ("ipmitool", "-P"), ("sshpass", "-p")];
 /// Shortest known secret that is removed also without its name. Shorter ones are parts of ordinary words.
 const MIN_KNOWN: usize = 8;
-/// Shortest one that is removed where it is a whole word.
+/// Shortest known secret that is removed where it stands as a whole word.
 const MIN_WORD: usize = 5;
 /// Most known secrets: each costs one search of the text.
 const MAX_KNOWN: usize = 4096;
@@ -267,7 +267,8 @@ fn shorten_hex(run: &str) -> &str {
     }
 }
 
-/// Removes a run that looks random. In Base64, two of three neighbours differ in kind; in names and paths, few do.
+/// Removes a run that looks random. In Base64, two of three adjacent characters differ in class (upper case, lower case,
+/// digit); in names and paths, few do.
 fn hide_random(run: &str) -> &str {
     let kind = |byte: u8| (byte.is_ascii_uppercase(), byte.is_ascii_digit());
     let kinds: Vec<_> = run.bytes().filter(u8::is_ascii_alphanumeric).map(kind).collect();

@@ -1,4 +1,7 @@
-//! Gives the [`Chooser`] what this node knows, and refuses to answer while a part of that is missing.
+//! Decides which release (one build of an image) a machine boots, by passing this node's state to the [`Chooser`].
+//! Refuses to answer while signed heads or rollouts that affect the answer have not arrived.
+//!
+//! An order is a one-time boot. A step is one machine's state in a rollout. A foreign image is a third-party image.
 //!
 //! [`Choice`] has no I/O. [`Catalog`] reads its inputs.
 
@@ -73,19 +76,20 @@ pub(crate) struct Choice<'a> {
     pub(crate) heads: &'a Heads,
     pub(crate) settings: &'a ActiveSettings,
     pub(crate) rollouts: &'a Rollouts,
-    /// The epoch of the signed heads when this machine booted. Older heads decide nothing.
+    /// The epoch of the signed heads (a counter that never falls) when this machine booted.
+    /// While this node's heads have a lower epoch, they are out of date, and the node decides nothing.
     pub(crate) least_epoch: u64,
 }
 
 impl<'a> Choice<'a> {
-    /// Returns the rules with all that this node knows, apart from orders to boot once.
+    /// Returns a `Chooser` with this node's heads, settings, rollouts and steps, but no one-time boots.
     pub(crate) fn chooser(self) -> Chooser<'a> {
         let ActiveSettings { signed, configuration, .. } = self.settings;
         let rollouts = self.rollouts.of_groups();
         Chooser::new(self.heads, signed, configuration, rollouts).with_steps(&self.rollouts.steps)
     }
 
-    /// Returns what a machine boots from the network, whether it is here or not.
+    /// Returns what a machine boots from the network, whether or not this node stores that release.
     ///
     /// # Errors
     /// If there is nothing, or not enough is known yet.
@@ -115,7 +119,7 @@ impl<'a> Choice<'a> {
         (is_given && foreign::is_image(self.heads, image)).then_some(image)
     }
 
-    /// Whether a machine may get what could harm a visitor's computer.
+    /// Whether a machine counts as known. Only such a machine may boot images that could harm a visitor's computer.
     pub(crate) fn knows(self, machine: Option<&str>, mac: Option<Mac>) -> bool {
         known::is_known_as(self.heads, &self.settings.configuration, machine, mac)
     }
@@ -128,8 +132,8 @@ impl<'a> Choice<'a> {
 
     /// Returns the releases that this machine may run, first the one that it would boot now.
     ///
-    /// Until a rollout has made it healthy, they are both versions of that rollout. The node that booted the machine has
-    /// chosen between them, from steps that the machine may not have received yet.
+    /// Until the machine is healthy in a rollout, the result has both versions of that rollout. The node that booted the
+    /// machine has chosen between them, from steps that the machine may not have received yet.
     pub(crate) fn own_releases(self, mac: Option<Mac>) -> anyhow::Result<Vec<ObjectId>> {
         let step = mac.and_then(|mac| self.rollouts.step_of(mac)).unwrap_or_default();
         let name = self.settings.own_name.as_deref();

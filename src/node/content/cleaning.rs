@@ -111,7 +111,7 @@ impl GcRun {
         SignedRelease::decode(&self.store.object(&id)?).ok()?.verify(&self.trust_root).ok()
     }
 
-    /// Whether the head of the version is withdrawn. A head that names the build otherwise may just have arrived.
+    /// Whether the head of the version is withdrawn, and no other head names this build. Such a head may just have arrived.
     fn is_removed(&self, id: ObjectId, release: &Release) -> bool {
         let name = Head::version(&release.name, &release.version, release.arch);
         self.swarm

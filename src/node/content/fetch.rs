@@ -1,5 +1,7 @@
-//! Fetches objects, releases and blobs into the store: from peers, and from distant holders if peers send too little.
-//! What the store holds is not fetched.
+//! Fetches objects, releases and blobs into the store, unless the store already holds them.
+//!
+//! The exchange trades chunks with peers. If they send too little, the fetcher also downloads from distant holders:
+//! nodes that have the blob but are not peers.
 //!
 //! Owns no task: each task that downloads has a [`Fetcher`].
 
@@ -117,7 +119,7 @@ impl Fetcher {
         }
     }
 
-    /// Does the same for the files of a configuration. Peers send only what differs from the active one.
+    /// Returns a configuration's files from the store, or fetches them. Peers send only what differs from the active one.
     pub(crate) async fn configuration(&self, id: ObjectId) -> anyhow::Result<bytes::Bytes> {
         if let Some(bytes) = self.store.object(&id) {
             return Ok(bytes);
@@ -292,7 +294,7 @@ impl Fetcher {
         Ok(tokio::task::spawn_blocking(move || index_blob.index_in(&reference)).await??)
     }
 
-    /// Returns the object that begins the index of a blob. If no peer has it, this makes peers of the blob's holders.
+    /// Returns the object that begins the index of a blob. If no peer sends it soon, dials the blob's holders.
     pub(crate) async fn index_object(&self, reference: &BlobRef) -> anyhow::Result<bytes::Bytes> {
         let mut object = pin!(self.object(reference.index));
         tokio::select! {

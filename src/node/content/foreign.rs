@@ -1,6 +1,6 @@
 //! Reads the file lists of foreign images: third-party images, such as installers.
 //!
-//! Every node knows them. The [keepers](super::replicas) and the operators' computers store the files themselves, and the
+//! Every node has these lists. The [keepers](super::replicas) and the operators' computers store the files themselves, and the
 //! other nodes [relay](super::relay) them.
 //!
 //! [`ForeignImages`] reads `release` and `held`. It alone writes `foreign`.

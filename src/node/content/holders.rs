@@ -1,6 +1,6 @@
 //! Finds the nodes that have a root or a rare boot file, and announces those that this node has.
 //!
-//! The exchange cannot do that, because it knows only its peers.
+//! Such a node is a holder. The exchange, which trades chunks with peers, cannot find holders that are not its peers.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;

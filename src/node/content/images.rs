@@ -1,4 +1,4 @@
-//! The images that machines of the fabric boot, whatever this machine runs itself.
+//! Tracks which releases the fabric's machines boot, downloads their boot blobs, and deletes unused releases.
 //!
 //! Every node keeps the boot blobs of all images in use, so that it can boot any machine, and the object that begins the index of
 //! each root, so that a machine gets it from any neighbour. Only [some nodes](super::replicas) keep the roots.
@@ -64,7 +64,7 @@ impl Task for Images {
                 // A revocation can arrive before the heads that replace those of the revoked key. Until they
                 // arrive, `usage` lacks releases that are still in use.
                 let has_caught_up = self.fetcher.swarm.has_caught_up().await;
-                // No subject changes when a peer turns out to have no newer heads.
+                // Nothing wakes this task when a peer turns out to have no newer heads, so it polls until it is current.
                 is_current = has_caught_up || self.fetcher.connected.get() == 0;
                 // The heads may have caught up only after `usage` was computed.
                 let may_drop = is_complete
@@ -134,6 +134,7 @@ impl Images {
         !is_own && !self.options.role.is_operator() && self.fetcher.complete(&release.root).is_some()
     }
 
+    /// Returns whether the root of the release `id` has reached a machine, or is still awaited.
     async fn arrival(&self, id: ObjectId) -> Arrival {
         let Ok(known) = self.release(id).await else { return Arrival::Unknown };
         let holders = &self.fetcher.holders;
@@ -162,13 +163,13 @@ impl Images {
         if may_drop && let Err(error) = self.clean(wanted, &releases).await {
             errors.push(error);
         }
-        // A bare machine's own download decides when the boot blobs come, and nothing else competes with it.
+        // In the first stage of a diskless machine, its own download fetches the boot blobs. Nothing may compete with that.
         if self.options.role.is_bare() && self.downloaded.get() == Downloaded::Nothing {
             return errors;
         }
         for known in releases.values() {
             if let Err(error) = self.hold_boot_blobs(known).await {
-                // Other nodes need not wait for the remaining images to learn of it.
+                // Report the fault at once, so that other nodes see it before the remaining images have been tried.
                 if let Some(fault) = room_fault(&error) {
                     self.room_fault.set(Some(fault));
                 }
@@ -225,7 +226,7 @@ impl Images {
         let _turn = self.publishing.lock().await;
         let store = self.fetcher.store.clone();
         let protected = publish::protected_releases(&store)?;
-        // A command on this computer has deleted the others.
+        // Forget the releases that a command on this computer has deleted from the store.
         self.held.update(|held| {
             held.retain(|id, _| protected.contains(id) || wanted.contains(id) || *id == own.id);
         });

@@ -1,4 +1,6 @@
-//! The replicated records that say which [one-time boots](model::foreign::once) are still pending.
+//! Reads and writes the replicated records that say which [one-time boots](model::foreign::once) are still pending.
+//!
+//! The code calls a one-time boot an order. A signed order is pending while it has an "active" record and no "done" record.
 
 pub(crate) mod absence;
 
@@ -31,9 +33,9 @@ pub(crate) async fn activate(swarm: &SwarmHandle, orders: &[Hash]) -> Result<(),
     write(swarm, ACTIVE_ORDERS, orders).await
 }
 
-/// Ends an order, because its machine is about to start the image. Returns false if the order does not count.
+/// Marks an order as done, because its machine is about to start the image. Returns false if it was not pending.
 pub(crate) async fn finish(swarm: &SwarmHandle, order: Hash) -> Result<bool, RecordError> {
-    // A node that has just joined may have the first record of an order, and not yet the second.
+    // A node that has just joined may have the "active" record of an order, and not yet the "done" record.
     let caught_up = async {
         while !swarm.peers().is_empty() && !swarm.has_all_records().await {
             tokio::time::sleep(POLL).await;

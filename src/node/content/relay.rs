@@ -18,7 +18,7 @@ const STALL: Duration = Duration::from_secs(30);
 /// Pause after all nodes were asked in vain.
 const RETRY: Duration = Duration::from_millis(500);
 
-/// Cheap to clone.
+/// Streams the files of a third-party image from other nodes to a client. Cheap to clone.
 #[derive(Clone)]
 pub(crate) struct Relay {
     pub(crate) distant: DistantFetcher,

@@ -128,7 +128,7 @@ async fn check(blob: &Arc<Blob>, hash: fn(&Blob) -> Result<(), StoreError>) {
     }
 }
 
-/// Core: the chunks that were replaced lately.
+/// Counts the chunks that were replaced lately, for the node's fault. Does no I/O.
 #[derive(Default)]
 struct Replaced {
     chunks: u32,

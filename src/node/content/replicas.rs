@@ -1,9 +1,10 @@
 //! Downloads the roots that this node keeps for other machines, and frees their memory when enough others have them.
 //!
-//! That way an image which few machines run does not disappear with them. The files of a foreign image are such a root.
-//! [`rules`] gives this node's duty, and the [plan](operator::store_plan) decides.
-//! [`ReplicaKeeper`] reads `in_use`, `release`,
-//! `held`, `staged`, `reports` and the swarm's members. It alone writes `replicas`.
+//! That way an image which few machines run does not disappear with them. The files of a third-party image count as a root.
+//! [`rules`] computes this node's duty for each root: download it, only keep an existing copy, or free it. From that, the
+//! [plan](operator::store_plan) decides what to fetch or delete.
+//!
+//! [`ReplicaKeeper`] reads `in_use`, `release`, `held`, `staged`, `reports` and the swarm's members. It alone writes `replicas`.
 
 pub(crate) mod rules;
 #[cfg(test)]
@@ -39,6 +40,7 @@ pub(crate) struct ReplicaKeeper {
     pub(crate) reports: Reader<Arc<Reports>>,
     /// All nodes, this one included.
     pub(crate) nodes: Reader<Arc<[MemberInfo]>>,
+    /// The root that this machine boots next.
     pub(crate) staged: Reader<Option<BlobId>>,
     pub(crate) replicas: Writer<Revision>,
     /// The roots whose download this task has begun and not finished. Garbage collection spares them.

@@ -1,4 +1,7 @@
-//! Tells other nodes which roots this one has, and how much room it has for more. Reads what they say of theirs.
+//! Announces which roots this node stores, and how much room it offers for more. Reads the other nodes' reports.
+//!
+//! The offer is part of the node's description in the swarm; each copy is a record. A spare copy is one on disk, or one
+//! staged for a rollout. Many machines may have one, so it is reported only when other nodes need it.
 //!
 //! [`CopyReporter`] never waits for a download, so a copy that is gone is withdrawn at once. It reads `in_use`, `release`,
 //! `downloaded`, `phase`, `share`, `staged`, `replicas`, `step`, `fitness`, the topic of holders, and the swarm's members.
@@ -102,7 +105,7 @@ impl Task for CopyReporter {
                 // Commands change the store without telling the node.
                 () = next_poll() => false,
             };
-            // Measured only on a change: the memory of jobs would change the descriptions of thousands of nodes.
+            // Do not measure at each poll: free memory varies with jobs, so thousands of nodes would keep announcing new offers.
             if has_changed || spare_mib == 0 {
                 spare_mib = self.spare_mib();
             }

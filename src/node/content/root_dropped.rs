@@ -26,7 +26,7 @@ pub(crate) fn note_dropped(state: &Path, blob: &BlobId) -> anyhow::Result<()> {
     replace_file(&state.join(FILE), blob.to_string().as_bytes())
 }
 
-/// Whether a previous process recorded this for `blob`.
+/// Whether the marker file says that the root's `blob` was deleted, in whole or in part.
 pub(crate) fn is_dropped(state: &Path, blob: &BlobId) -> bool {
     std::fs::read_to_string(state.join(FILE)).is_ok_and(|text| text == blob.to_string())
 }

@@ -33,7 +33,7 @@ pub(crate) struct Sharing {
     pub(crate) store: Store,
     pub(crate) exchange: ExchangeHandle,
     pub(crate) events: Events,
-    /// Says that the root is unpacked. Repeating that has no effect while the node shares.
+    /// Signals that the root is unpacked, so that sharing can begin. Further signals have no effect while the node shares.
     pub(crate) begin: mpsc::Receiver<()>,
     pub(crate) release: Reader<Option<Shared<KnownRelease>>>,
     pub(crate) share: Writer<Option<(BlobId, ShareReport)>>,

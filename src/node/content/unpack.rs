@@ -88,7 +88,7 @@ impl Unpacker {
         Ok(Event::RootFilled { millis: millis(began.elapsed()), worked_millis })
     }
 
-    /// Reads the directory tree, unless it is `known`.
+    /// Returns the `known` directory tree, or reads the tree from the root's blob if there is none.
     async fn tree_unless(&self, known: Option<Tree>) -> anyhow::Result<Tree> {
         match known {
             Some(tree) => Ok(tree),

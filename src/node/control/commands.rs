@@ -1,7 +1,7 @@
 //! Carries out the commands that PID 1 sends on standard input in the first stage.
 //!
 //! [`Commands`] reads `root` and `release`, and asks other tasks to share and to configure. It alone writes `phase`.
-//! Long commands run beside it, as parts of it. It ends with standard input.
+//! Long commands run concurrently, as jobs that this task owns. The task ends once standard input is closed and no job runs.
 
 use std::io::BufRead;
 use std::path::{Path, PathBuf};

@@ -38,7 +38,8 @@ fn is_enabled(settings: &ActiveSettings) -> bool {
     settings.configuration.enables_node_exporter(settings.own_name.as_deref(), &os)
 }
 
-/// Scrapes `node_exporter` if `settings` enable it, unless a person listens on its port: anybody can.
+/// Scrapes `node_exporter` if `settings` enable it, and only service accounts listen on its port.
+/// Any user could bind that port.
 async fn scrape_service(settings: Option<Shared<ActiveSettings>>) -> Option<String> {
     let settings = settings?;
     if !tokio::task::spawn_blocking(move || is_enabled(&settings)).await.ok()? {

@@ -116,9 +116,9 @@ struct Model {
     next_update: Instant,
     /// [`Observer::signed`] at the last update.
     signed: u64,
-    /// The answer with everything, which all new readers share.
+    /// The cached answer with the whole model, which all new readers share.
     full: Option<Bytes>,
-    /// The summary as text, likewise.
+    /// The cached answer to `Query::Text`.
     text: Option<Bytes>,
 }
 
@@ -208,7 +208,7 @@ impl<O: Observer> LiveFleet<O> {
     }
 }
 
-/// Ends when the model is freed, by itself or with its owner.
+/// Frees the model once it has been idle for `UNUSED`. Returns then, or when the model's owner is dropped.
 async fn free_when_unused(model: Weak<Mutex<Option<Model>>>) {
     loop {
         sleep(UNUSED).await;

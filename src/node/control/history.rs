@@ -15,7 +15,7 @@ use crate::supervisor::{OnFailure, Stops, Task};
 
 /// Most machines whose time of leaving is kept: in an open fabric anybody can invent nodes.
 const MAX_LEFT: usize = 32_768;
-/// Most notices.
+/// Maximum number of notices: the lines about this node's events that concern the whole fabric.
 const MAX_NOTICES: usize = 50;
 /// Most configurations whose time of arrival is kept.
 const MAX_CHANGES: usize = 16;

@@ -25,7 +25,7 @@ use crate::subjects::{Fault, Role, Services};
 
 /// Most peers at which every node reports the metrics of the whole fabric.
 const SMALL_FABRIC: usize = 100;
-/// How many machines of a larger fabric report them. Each reads the states of all machines for that.
+/// How many machines of a larger fabric report the fabric-wide metrics. Each must read the states of all machines.
 const REPORTERS: usize = 5;
 
 /// The names and values of the labels of one sample.
@@ -120,7 +120,7 @@ pub(crate) fn of_health_check(faults: &[Fault], is_private: bool) -> String {
     encode(vec![Family { name: "health_check_failed", kind: MetricType::Gauge, help, samples }])
 }
 
-/// Whether a node reports the metrics of the whole fabric. `before` of its `peers` have a lower id.
+/// Whether a node reports the metrics of the whole fabric. `before` is the number of its `peers` with a lower id.
 pub(crate) fn reports_fabric(role: Role, peers: usize, before: usize) -> bool {
     !role.owns_machine() || peers <= SMALL_FABRIC || before < REPORTERS
 }

@@ -1,11 +1,11 @@
-//! Serves the page and its data to browsers, and decides which requests may read them.
+//! Serves the fabric's status page and its data to browsers, and decides which requests may read them.
 //!
 //! A browser can reach nodes that the sites it visits cannot, so no other site may read the answers:
 //!
 //! - `Host` must be an address, `localhost` or the node's own name. Another name may be one that a site has pointed
 //!   at the node (DNS rebinding).
-//! - Only the pages of other nodes may read across origins, which lets a page outlive its node. It keeps its own
-//!   script then, and takes only data from the other node.
+//! - Only the pages of other nodes may read across origins (CORS), so that an open page keeps working when its node
+//!   fails. The page then keeps its own script, and fetches only data from the other node.
 //!
 //! The page takes no input and sets no cookie. Its policy lets nothing run or load but its own script and style.
 
@@ -24,7 +24,7 @@ use crate::serve::route::View;
 pub(crate) struct Readers<'a> {
     /// The names of this node.
     pub(crate) names: &'a [String],
-    /// Whether an address or a name may be that of a node. `None` if the page stays with this node.
+    /// Whether an address or a name may be that of a node. `None` forbids cross-origin reads and fallback to other nodes.
     pub(crate) is_node: Option<&'a (dyn Fn(&str) -> bool + Sync)>,
 }
 

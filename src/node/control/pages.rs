@@ -29,7 +29,7 @@ use crate::serve::files::NodeFiles;
 use crate::serve::route::{Page, Route};
 use crate::transfer::blobs::blob_for_peer;
 
-/// The answer to requests for files that only members get, from another service.
+/// The answer to requests for members-only files, which only the TLS service for members serves.
 const CLOSED: &str =
     "only members of this fabric get this file, over TLS; use the commands of `bootfabric` on a node";
 
@@ -50,6 +50,7 @@ pub(crate) struct Pages {
     pub(crate) boot_logs: BootLogs,
     pub(crate) diagnostics: diagnostics::Own,
     pub(crate) jobs: Arc<JobLimit>,
+    /// Runs speed tests for other nodes.
     pub(crate) witness: Witness,
     /// Tells the task `speed` of each request for content.
     pub(crate) requested: Arc<Notify>,
@@ -86,7 +87,7 @@ impl BootFiles for Pages {
                 Err(FileError::Forbidden(CLOSED.into()))
             }
             Route::Script => Ok(ServedFile::memory("text/plain", self.files.script(service, request).await)),
-            // The script tries other nodes next. If it comes back, it offers to wait.
+            // With `wait=0`, the boot script tries other nodes after this refusal. If it returns here, it is willing to wait.
             Route::Boot(_)
                 if field(&request.query, "wait").as_deref() == Some("0")
                     && (self.files.slowness.applies() || self.jobs.applies().await) =>
@@ -96,7 +97,7 @@ impl BootFiles for Pages {
             Route::Boot(path) => Ok(self.files.slowness.abort_if_slow(self.files.boot_file(path)?)),
             Route::Foreign(id, wanted) => self.files.foreign(id, wanted, request).await,
             Route::Blob(id) => blob_for_peer(&self.files.store, id, &request.query),
-            // The report reaches the task `boot-steps` as this request's step.
+            // A booting machine reports in the query. The task `boot-steps` records the request itself as a step of that boot.
             Route::Report => {
                 // A report about this machine comes from one of its users, and would displace the log of its crash.
                 let reporter = self.files.reporter_at(request.client.ip()).await;
@@ -154,6 +155,7 @@ impl BootFiles for Pages {
 }
 
 impl Pages {
+    /// Whether this node must boot no machines, for example because the fabric has not admitted it.
     fn is_silent(&self) -> bool {
         self.status.fitness.read(|fitness| fitness.standing == Standing::Silent)
     }

@@ -93,7 +93,7 @@ pub(crate) struct Answers {
     pub(crate) inventory: Inventory,
     pub(crate) collector: Collector,
     pub(crate) successors: mpsc::Sender<Successor>,
-    /// Each publication holds it for reading until its answer is sent. The restart that it may cause waits for that.
+    /// Each publication holds this read lock until its answer is sent. A restart that the publication causes waits for the lock.
     pub(crate) restart: Arc<RwLock<()>>,
 }
 
@@ -106,7 +106,7 @@ impl Answers {
                 answer(to, &self.status.json(without_machines).await).await
             }
             Request::Fleet { query } => {
-                // A command must see what an earlier one has seen.
+                // Refresh the cached model, so that a command never sees an older state than an earlier command did.
                 if matches!(query, Query::Machines | Query::Changes { since: None, .. }) {
                     self.fleet.refresh().await;
                 }
@@ -174,7 +174,7 @@ impl Answers {
         }
     }
 
-    /// Passes a successor on, unless this process could not go on with the program that it names.
+    /// Passes a successor to the main loop. Refuses it if this process cannot execute the program in `then`.
     async fn admit(&self, mut successor: Successor) -> io::Result<()> {
         if let Some(program) = &successor.then
             && let Err(error) = check_program(program).await

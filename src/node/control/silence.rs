@@ -39,6 +39,7 @@ fn cause(socket: &Path, pid: i32) -> Cause {
         return Cause::Stopped;
     }
     // A node binds its socket first, and saves its options when it has its store and its address.
+    // So an options file that is at least as new as the socket shows that the start has come that far.
     let modified = |path: &Path| fs::metadata(path).and_then(|found| found.modified()).ok();
     if socket.parent().and_then(|state| modified(&Options::file(state))) >= modified(socket) {
         return Cause::Unknown;

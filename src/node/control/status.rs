@@ -92,7 +92,7 @@ pub struct ImageStatus {
     pub only_operator: bool,
 }
 
-/// A machine as `status --json` prints it. No rule reads this.
+/// A machine as `status --json` prints it. For output only: no decision is based on this type.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct MachineEntry {
     /// The machine's MAC address.

@@ -1,6 +1,7 @@
 //! Fetches a file: joins the swarm of a ticket, downloads and verifies the file, and finishes the `Output`.
 //!
-//! The chunks are in a store of their own, so that an interrupted fetch resumes from the verified ones.
+//! A ticket names the file's hash and the first peers. The chunks go into a store of their own, so that an interrupted
+//! fetch resumes from the verified ones.
 
 use std::convert::Infallible;
 use std::fs::File;
@@ -86,8 +87,8 @@ async fn keep_flushing(store: &Store, blob: BlobId) -> Infallible {
     loop {
         tokio::time::sleep(FLUSH_PAUSE).await;
         let Some(path) = store.blob(&blob).map(|blob| blob.path()) else { continue };
-        // Linux reports a write error once per open file. The store has its own, so its last flush still sees the
-        // error.
+        // Linux reports a write error once per open file. The store has opened the file separately, so its last flush
+        // still sees an error that is ignored here.
         let _ = tokio::task::spawn_blocking(move || File::open(path)?.sync_data()).await;
     }
 }

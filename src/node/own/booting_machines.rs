@@ -6,7 +6,7 @@ use fleet::facts::BootStage;
 
 use crate::peers::machine_states::KnownState;
 
-/// A machine whose state is older has given up, or is off.
+/// Maximum age of a machine's state. A machine with an older state has given up, or is off.
 const STILL_WAITS: Duration = Duration::from_secs(600);
 
 /// The machines whose firmware still needs a server.

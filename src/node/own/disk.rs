@@ -1,7 +1,9 @@
 //! Keeps an installed disk at the version that the fabric gives this machine.
 //!
-//! The disk starts a new version once, and is changed for good only when that version has proven itself.
-//! The task `upgrade` says what it [wants](DesiredState), and runs [`OwnDisk::follow`]. Aborting that is like a power cut.
+//! The disk has two slots. It boots the chosen one by default; the other is the spare. A new version is written to the spare
+//! slot and booted once, as a trial. It becomes the chosen version only when it has proven itself.
+//!
+//! The task `upgrade` sets the [desired state](DesiredState), and runs [`OwnDisk::follow`]. Aborting that is like a power cut.
 
 use std::path::Path;
 use std::sync::Arc;
@@ -85,9 +87,9 @@ pub(super) async fn slots_around(options: &Options, store: &Path) -> anyhow::Res
     Ok(slots.filter(|slots| slots.label.fabric == Some(options.trust_root)))
 }
 
-/// Returns those slots if they are this machine's to change.
+/// Returns the slots of the disk with this machine's `store`, if the node may change them.
 ///
-/// A machine that runs from memory beside two roots has been booted for a repair, or for another job.
+/// It may not if the slots have roots but the machine runs from memory: then it was booted for a repair, or for another job.
 pub(super) async fn own_slots(options: &Options, store: &Path) -> anyhow::Result<Option<Slots>> {
     let slots = slots_around(options, store).await?;
     Ok(slots.filter(|slots| !slots.has_roots() || slots.holds(Path::new("/"))))
@@ -100,6 +102,7 @@ pub(crate) struct OwnDisk {
     /// The release that the machine has booted. After a handover its node runs another, which the disk has not tried.
     pub(super) booted: Option<ObjectId>,
     planner: BootPlanner,
+    /// When the probation of the running version ends.
     proven_at: Instant,
     /// Held while a slot is written. The write continues even if its caller is cancelled.
     writing: Arc<Mutex<()>>,
@@ -141,6 +144,7 @@ impl OwnDisk {
         }
     }
 
+    /// Updates what the disk boots. Then installs the desired next version, if the spare slot may be overwritten.
     async fn catch_up(&self) -> anyhow::Result<()> {
         let state = self.choose().await?;
         let Some(desired) = self.desired.get() else { return Ok(()) };
@@ -175,7 +179,7 @@ impl OwnDisk {
         self.change(false).await
     }
 
-    /// As [`Self::choose`]. With `keeps_running`, the running version needs no proof.
+    /// Works like [`Self::choose`]. With `keeps_running`, the running version becomes the chosen one without a proof.
     async fn change(&self, keeps_running: bool) -> anyhow::Result<State> {
         let mut shown = self.shown.lock().await;
         let desired = self.desired.get();

@@ -1,6 +1,7 @@
 //! Downloads this machine's release: the signed object, its verification, then its blobs.
 //!
-//! The boot blobs come first, unless a bare machine finds [enough nodes](model::crowd::demand) that serve them.
+//! The boot blobs come first, unless a bare machine (a diskless one in its first stage) finds
+//! [enough nodes](model::crowd::demand) that serve them. A server is a node that boots other machines.
 //!
 //! The same steps serve a bare machine, a node with a full store, and a successor: blobs in the store are not fetched.
 //! Each failure becomes an event with a remedy, and the step is repeated for ever with growing pauses, because peers
@@ -92,7 +93,7 @@ struct RootPlan {
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Leftover {
-    /// The previous process may have died before it deleted the blob.
+    /// Deleting the blob: the previous process may have died before it did so.
     Drop,
     /// Keeping only this node's share of the blob's chunks.
     Share,
@@ -280,7 +281,7 @@ impl Download {
         }
         // A disk must hold the boot blobs before the system starts: the machine may boot from it next.
         let may_reorder = options.role.is_bare() && plan.fetches && self.fetcher.complete(root).is_none();
-        // The boot script names only nodes that serve, and their descriptions may still be on the way.
+        // The boot script's peers are all servers. Count them too, because the swarm may not have reported them yet.
         let near = options.first_peers.iter().filter(|peer| self.is_near(number_in(**peer))).count();
         let servers = self.servers().max(near);
         if may_reorder && !needs_a_server(servers, self.demand().await.waiting) {
@@ -345,6 +346,7 @@ impl Download {
         }
     }
 
+    /// Emits `TookOver` with the bytes fetched so far, if this node has taken over from another process.
     async fn report_takeover(&self) {
         if self.options.role.takes_over() {
             let fetched =
@@ -372,7 +374,7 @@ impl Download {
         tokio::join!(root, boot_blobs);
     }
 
-    /// Whether an address is on this side of the routers. Each rack needs servers of its own.
+    /// Whether an address is in this node's subnet; always true if the node has no rack. Each rack needs servers of its own.
     fn is_near(&self, address: Ipv4Addr) -> bool {
         self.options.rack().is_empty() || self.options.address.contains(&address)
     }

@@ -1,7 +1,8 @@
-//! The chunks of a root that a machine needs before the others: its tables and its [boot set](boot_sets).
+//! Prioritises the early chunks of a root: its squashfs tables and its [boot set](boot_sets), which is the set of chunks
+//! that machines have read while booting that root.
 //!
-//! [`EarlyChunks`] makes this node offer them first to a crowd, and adds this machine's own reads to the boot set. It
-//! reads `release`, `held`, `root`, `phase`, `connected` and the topic of boot sets.
+//! [`EarlyChunks`] makes this node offer them first when many machines boot at once, and adds this machine's own reads to
+//! the boot set. It reads `release`, `held`, `root`, `phase`, `connected` and the topic of boot sets.
 
 use std::fs;
 use std::process::Stdio;
@@ -23,7 +24,7 @@ use crate::subjects::{Options, Phase, Reader, Releases, Shared, any_change};
 use crate::supervisor::{OnFailure, Stops, Task};
 use crate::tables::Topic;
 
-/// How long changes are batched: the nodes of a crowd connect one by one.
+/// How long changes are batched: when many machines boot at once, their nodes connect one by one.
 const COLLECT: Duration = Duration::from_millis(250);
 /// How long the reads must pause before they are published during the boot.
 const QUIET: Duration = Duration::from_secs(3);
@@ -94,9 +95,9 @@ impl EarlyChunks {
         }
     }
 
-    /// Publishes what the system reads through the reader until it has booted.
+    /// Publishes which chunks the system reads from its still incomplete root, until the system has booted.
     ///
-    /// Also whenever the reads pause: a unit may hold up the end of the boot until the root is complete.
+    /// Publishes at the end, and whenever the reads pause: a unit may hold up the end of the boot until the root is complete.
     async fn publish_reads(&self) -> anyhow::Result<()> {
         let files = LazyFiles::of(&self.options.state);
         if !files.reads_file().exists() || !init::stays_node(&self.phase).await {

@@ -1,4 +1,4 @@
-//! Keeps the revocations of signed images, and passes them to this machine's firmware.
+//! Stores the updates that revoke Secure Boot images, and appends them to `dbx` in this machine's UEFI firmware.
 //!
 //! [`Firmware`] reads `heads`. It alone writes `firmware_problems`.
 

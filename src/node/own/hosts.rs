@@ -3,8 +3,8 @@
 //! `/etc/hosts` gets the machines that do not run on a fixed address. A peer cannot choose the name under which it is listed.
 //!
 //! Each machine publishes its SSH host keys as signed records. They are listed under the name that an operator admitted it
-//! with (`member/NAME`). An open fabric cannot prove who a machine is, so its machines list no keys. There only an
-//! operator who chooses to uses them, through [`ssh_client`].
+//! with (`member/NAME`). An open (not private) fabric cannot prove who a machine is, so its machines list no keys. In such
+//! a fabric, only an operator who opts in uses the keys, through [`ssh_client`].
 //!
 //! [`Hosts`] reads `phase`, `settings`, `configured`, `heads`, the topic of host keys, and the swarm's members.
 //! It writes no subject.
@@ -51,7 +51,7 @@ const KEYS_INTERVAL: Duration = Duration::from_secs(10);
 /// The directory of the SSH server's keys.
 const KEYS: &str = "/etc/ssh";
 
-/// Current IPv4 addresses, or without IPv4 numbers, by machine name.
+/// Current IPv4 addresses by machine name. Without IPv4, each is the machine's number, from which its IPv6 address is derived.
 type Addresses = BTreeMap<String, Ipv4Addr>;
 
 /// The name that a node may use, and the address that it says it has.
@@ -285,8 +285,10 @@ fn accept(
     accepted
 }
 
-/// Returns the fixed addresses whose lines mislead: their machine is among the `machines` that run elsewhere, or one of
-/// those has the address. The line of this machine's `own` address is always right.
+/// Returns the configured fixed addresses whose lines in `/etc/hosts` would be wrong.
+///
+/// `machines` are those that do not run on a fixed address. A line is wrong if it names one of them, or if one of them uses
+/// its address. The line of this machine's `own` address is always right.
 fn wrong_addresses(configuration: &Configuration, machines: &Addresses, own: Ipv4Addr) -> BTreeSet<IpAddr> {
     let in_use: HashSet<&Ipv4Addr> = machines.values().collect();
     let listed =
@@ -311,7 +313,7 @@ fn own_keys(directory: &Path) -> Vec<NewRecord> {
     KINDS.iter().filter_map(read).collect()
 }
 
-/// Returns the type and the key in a `record`, unless they could be more than the end of one line.
+/// Returns the type and the key in a `record`, if they are two printable words. That prevents injected lines.
 fn public_key(record: &Record) -> Option<&str> {
     let key = std::str::from_utf8(&record.value).ok()?;
     let is_printable = key.bytes().all(|byte| byte == b' ' || byte.is_ascii_graphic());

@@ -1,4 +1,4 @@
-//! Limits the node's uploads while jobs run on this machine.
+//! Limits the node's upload rate while jobs of a workload manager run on this machine.
 //!
 //! Owns no task. It looks for jobs only when the node is about to upload, and on the blocking pool.
 
@@ -24,6 +24,7 @@ const TRUSTED: Duration = Duration::from_secs(3);
 pub(crate) struct JobLimit {
     /// Bytes per second while jobs run; 0 for no limit.
     rate: AtomicU64,
+    /// The directory in which each entry stands for a running job.
     markers: PathBuf,
     search: Mutex<Search>,
     searched: Notify,
@@ -63,7 +64,7 @@ impl JobLimit {
     /// Sets the rate while jobs run.
     pub(super) fn set(&self, rate: Option<Rate>) {
         self.rate.store(rate.map_or(0, Rate::bytes_per_second), Ordering::Relaxed);
-        // Also without a limit, so that no prolog of a job fails for it.
+        // Create the directory even without a limit, so that a job's prolog can always put its marker there.
         if let Err(error) = std::fs::create_dir_all(&self.markers) {
             tracing::warn!(%error, "cannot make {}", self.markers.display());
         }

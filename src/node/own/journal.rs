@@ -22,7 +22,7 @@ use tokio::time::{Instant, sleep_until};
 
 /// File in the state directory with the cursor of the last line that the server certainly has.
 const CURSOR: &str = "journal-cursor";
-/// If the second directory exists, the journal survives a reboot. The cursor is in the first one then.
+/// If `/var/log/journal` exists, the journal survives a reboot. The cursor is then kept in `/var/lib/bootfabric`.
 const PERSISTENT: [&str; 2] = ["/var/lib/bootfabric", "/var/log/journal"];
 /// Maximum length of a `journalctl` line in bytes, which bounds memory use.
 const MAX_LINE: usize = 1 << 20;

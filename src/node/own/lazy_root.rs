@@ -1,4 +1,7 @@
-//! The agent's part of a root that is mounted before it is complete. The [reader](crate::root_reader) does the rest.
+//! The agent's part of a lazy root: a root that is mounted before its download is complete.
+//!
+//! The [reader](crate::root_reader) is a separate process that answers the kernel's reads, and fetches missing chunks from
+//! other nodes. The early chunks are the squashfs tables and the boot set: the chunks that machines have read while booting.
 //!
 //! [`LazyRoot`] has the [early chunks](super::early_chunks) fetched first, and tells PID 1 when it may mount. Then it
 //! lists nodes for the reader, stores what the reader has fetched, and starts a reader if none runs. It reads `release`,
@@ -39,7 +42,7 @@ const QUICK: Duration = Duration::from_millis(25);
 const SLOW: Duration = Duration::from_millis(500);
 /// Poll interval on a machine that only caches its root, and therefore polls for as long as it runs.
 const AT_REST: Duration = Duration::from_secs(2);
-/// How long a machine waits for a boot set, and for the rest of its crowd to connect.
+/// How long a machine waits for a boot set, and for the other machines that boot at the same time to connect.
 const BOOT_SET_TIMEOUT: Duration = Duration::from_secs(1);
 /// Most entries in the reader's list, with those of nodes that have left.
 const MAX_HOLDERS: usize = 96;
@@ -213,7 +216,8 @@ impl LazyRoot {
         if now == *listed {
             return Ok(());
         }
-        // A pass stays valid after this process has ended.
+        // A pass is a signature with which the reader proves this node's id to one server. It stays valid after this
+        // process has ended.
         let with_pass = now.iter().map(|(node, address, _)| {
             let pass = self.options.private.then(|| pass::sign(&self.key, *node).unwrap_or_default());
             Holder { address: *address, private: pass.map(|pass| (*node, pass)) }

@@ -1,7 +1,8 @@
 //! Keeps the DHCP lease of this machine's address for as long as the machine runs. [`pxe::dhcp::host`] has the rules.
 //!
 //! The loader has got the address, so the first request only confirms it. The state directory keeps the lease for a
-//! successor; after kexec or a soft reboot the new node confirms it again.
+//! successor; after kexec or a soft reboot the new node confirms it again. The site's server is a DHCP server that is not
+//! one of the fabric's nodes.
 //!
 //! [`LeaseClient`] reads `link`, `phase`, `settings` and `site`. It alone writes `lease` and its part of `faults`.
 //! The tasks `network` and `system` apply the lease.
@@ -72,7 +73,7 @@ impl Task for LeaseClient {
 
     async fn run(&mut self) -> anyhow::Result<()> {
         let mut client = Client::running(self.identity, fastrand::u32(..), self.address(), self.lease.get());
-        // Open only during an exchange: all replies on the link would wake it.
+        // The socket is open only while the client waits for an answer: every DHCP reply on the link would wake this task.
         let mut socket = None;
         let mut link = LinkWatch::new(self.link.clone())?;
         let mut sightings = self.site.get().sightings;
@@ -211,7 +212,8 @@ impl LeaseClient {
     }
 }
 
-/// Returns what is wrong with the lease. The fabric's own may end: nodes keep the addresses of nodes free.
+/// Returns what is wrong with the lease. An expired lease is a fault only if the site's server gave it, because the
+/// fabric's nodes do not give away the address of a node.
 fn fault(client_lease: &ClientLease, now: Duration) -> Option<Fault> {
     if let Some(server) = client_lease.refused_by {
         return Some(Fault::LeaseRefused { server });

@@ -1,10 +1,10 @@
 //! Applies this machine's network configuration: before anything large is downloaded, and whenever the
 //! configuration changes.
 //!
-//! The node has its own connections over this network. So a change is unconfirmed, and the interfaces before it stay on
-//! record, until its [trial](super::trial) says to keep it or to undo it.
+//! A bad change could cut the node's own connections. So the previous interfaces stay on record for a rollback, until the
+//! change's [trial](super::trial) confirms or undoes it. The trial probes witnesses: nodes that answered before the change.
 //!
-//! [`Network`] takes these requests, and reads `members`, `phase`, `settings` and `lease`. It alone writes `link`,
+//! [`Network`] serves each `Request`, and reads `members`, `phase`, `settings` and `lease`. It alone writes `link`,
 //! `new_address`, `is_network_checked`, `nics` and its part of `faults`. Between requests it [restores](repair) what the
 //! kernel loses, and [checks](serving) that the node can serve. On an operator's computer it does only the latter.
 
@@ -232,7 +232,7 @@ impl Network {
         Ok(Outcome { problems, standing: Confirmation::of(&state) })
     }
 
-    /// Ends the change that is unconfirmed, if there is one.
+    /// Ends the unconfirmed change, if there is one: rolls it back if `is_undone`, and keeps it otherwise.
     async fn conclude(&self, is_undone: bool) -> anyhow::Result<()> {
         let Some(mut state) = State::read(&self.options.state) else { return Ok(()) };
         let Some(NetworkTrial { before, .. }) = state.trial.take() else { return Ok(()) };
@@ -271,7 +271,9 @@ impl Network {
         Ok(State::current(state, &self.link.get().name, mac, *address, *families)?)
     }
 
-    /// Waits until the root is complete: undoing a change runs programs of it. Returns false if it never will be.
+    /// Waits until the machine can run without its network. Returns false if it never can.
+    ///
+    /// The root must be complete for that, because undoing a change runs programs from the root.
     async fn may_lose_network(&mut self, changes: &LinkChanges) -> bool {
         if self.phase.get() == Phase::FirstStage {
             return true;

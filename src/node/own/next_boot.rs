@@ -64,10 +64,10 @@ pub struct NextBoot {
     pub first_stage: StoredFile,
     /// The kernel command line.
     pub line: String,
-    /// The root, if it is here. The load carries it into the new kernel if there is enough memory.
+    /// The root, if the store has all of it. `load` passes it to the new kernel if there is enough memory.
     #[serde(default)]
     pub root: Option<StoredFile>,
-    /// Whether the node keeps its key: as a member of a private fabric, or because that key lasts.
+    /// Whether the node keeps its key across the kexec: as a member of a private fabric, or for a lasting identity.
     #[serde(default)]
     pub keeps_key: bool,
 }
@@ -134,7 +134,7 @@ impl NextBoot {
     }
 }
 
-/// Reads the sizes of a load from its files.
+/// Reads the sizes of what kexec will load from the files of the kernel and the first stage.
 fn measure(mut kernel: &File, first_stage: &File) -> std::io::Result<Load> {
     let mut header = Vec::new();
     kernel.take(room::HEADER).read_to_end(&mut header)?;
@@ -220,7 +220,7 @@ impl BootPlanner {
         Ok(NextBoot { runs, ..self.fetch(&known, line).await? })
     }
 
-    /// Returns `image` if it is foreign. By default that is what this machine would boot from the network.
+    /// Returns `image` if it is a third-party image. It defaults to what this machine would boot from the network.
     async fn foreign(&self, image: Option<&str>) -> anyhow::Result<Option<String>> {
         let mut orders = pending(&self.fetcher.swarm).await;
         self.catalog.read(|choice| {

@@ -1,7 +1,9 @@
 //! Forgets the activations of one-time boots when this node loses its link, or its computer is suspended.
 //!
-//! The machine may boot from another node meanwhile, and a power failure may erase every record of that. If this node then
-//! brought the activation back, the installer would run again. A peer that has kept running sends both records instead.
+//! An activation is the record that makes a one-time boot (an order) pending; a second record marks the order as done.
+//! While this node is away, the machine may boot from another node, and a power failure may erase every record of that.
+//! If this node then brought the activation back, the installer would run again. If a peer has kept running, that peer
+//! sends both records again.
 //!
 //! [`LinkLossWatch`] reads `link`, `members` and `settings`. It writes no subject.
 
@@ -73,7 +75,8 @@ impl LinkLossWatch {
 
 /// Returns the keys of the `orders` that no other node can end. `members` has the head of each other node's machine.
 ///
-/// No machine boots from itself. If a cable joins it directly to this computer, its reboot takes the link down.
+/// That is the case if the only other node runs on the order's own machine, which cannot boot from itself. These orders
+/// must survive: if a cable joins that machine directly to this computer, its reboot takes the link down.
 fn only_served_here(orders: &Orders, members: &[String]) -> BTreeSet<Vec<u8>> {
     let alone = orders.iter().filter(|(head, _)| members.iter().all(|member| member == *head));
     alone.map(|(_, order)| key(order.id)).collect()

@@ -17,9 +17,9 @@ use crate::transfer::copies::{Copies, is_operator, rank_hash};
 pub(crate) const REPLICAS: usize = 2;
 /// A node offers its free memory divided by this number for roots that it does not run.
 const OFFERED_PART: u64 = 2;
-/// Nodes that report a spare copy at once when it is needed.
+/// Number of nodes that report a spare copy (one on disk, or staged for a rollout) at once when a root has too few holders.
 const FIRST_REPORTERS: usize = 8;
-/// Time after which twice as many do. Their records have reached all nodes by then.
+/// Interval after which twice as many nodes report their copies. The earlier reports have reached all nodes by then.
 const REPORT_STEP: Duration = Duration::from_secs(5);
 
 /// Returns the nodes that are to keep a root, best first.
@@ -50,7 +50,8 @@ pub(crate) fn is_awaited(copies: Copies<'_>) -> bool {
 
 /// Returns the duty of the node `me`.
 ///
-/// A node relies only on machines that run the root, and on keepers before it. So two nodes never rely on each other.
+/// A node may delete its copy only if enough machines that run the root, or keepers, hold it. A keeper never deletes its
+/// copy. So two nodes never rely on each other's copies.
 pub(crate) fn duty(copies: Copies<'_>, me: NodeId) -> Duty {
     let keepers = keepers(copies);
     if keepers.iter().any(|node| node.node == me) {

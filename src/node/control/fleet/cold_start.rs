@@ -1,4 +1,6 @@
-//! Runs the [cold start](operator::cold_start) check on the machines that this node knows.
+//! Runs the [cold start](operator::cold_start) check: finds the machines that would not boot after a power failure.
+//!
+//! A prospect is the check's prediction for one machine. An obstacle is a reason why that machine would not boot.
 
 use std::collections::{BTreeMap, BTreeSet, HashSet};
 
@@ -58,6 +60,7 @@ pub(super) fn ask(catalog: &Catalog, finder: &DefectFinder, served: &BTreeSet<St
         if !choice.settings.configuration.is_understood() {
             prospects.clear();
         }
+        // By MAC address: what each unknown machine would not get, because it is unknown.
         let mut unknown = BTreeMap::new();
         for (machine, prospect) in
             typed.iter().zip(&prospects).filter(|(_, prospect)| !prospect.withheld.is_empty())

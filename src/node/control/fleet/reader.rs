@@ -45,7 +45,7 @@ use crate::peers::{identities, rollouts};
 use crate::subjects::{History, Reader, online};
 use crate::transfer::copies::own_root;
 
-/// Other nodes that a page knows, for when this one dies.
+/// Maximum number of other nodes that the web page gets as fallbacks, in case this node fails.
 const MAX_OTHERS: usize = 8;
 
 /// Reads the facts from which the crate `fleet` assesses each machine.
@@ -59,7 +59,7 @@ pub(crate) struct FleetReader {
     boot_logs: BootLogs,
     differences: Differences,
     defects: Arc<DefectFinder>,
-    /// The node's start by both clocks. The time of the model does not jump when somebody sets the clock.
+    /// The node's start, as monotonic and as Unix time, so that the model's time does not jump when somebody sets the clock.
     started: (Instant, Time),
 }
 
@@ -133,6 +133,7 @@ impl FleetReader {
         }
     }
 
+    /// Returns the last unknown hosts that DHCP left unanswered, each with the seconds since then.
     async fn ignored(&self) -> Vec<(String, u64)> {
         let Some(dhcp) = self.status.services.get().dhcp else { return Vec::new() };
         let hosts = dhcp.handle.ignored().await.unwrap_or_default();
@@ -305,7 +306,7 @@ impl FleetReader {
         scarce.retain(|id| {
             let count = match roots.iter().find(|root| root.releases.contains(id)) {
                 Some(root) => holders.copies(root, |copies| copies.holders().count()),
-                // Only the machines that run it have a release which is not in use.
+                // The release is not in use, so only the machines that still run it have its root.
                 None => nodes
                     .iter()
                     .filter(|node| node.release == Some(*id) && own_root(node) == OwnRoot::Whole)
@@ -419,7 +420,7 @@ fn add_configuration(machines: &mut Vec<MachineStatus>, configuration: &Configur
     }
 }
 
-/// Adds what operators have said about the machines.
+/// Adds each machine's mark: an operator's statement that it is off on purpose, or in repair.
 fn add_marks(
     machines: &mut [MachineStatus],
     heads: &Heads,

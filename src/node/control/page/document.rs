@@ -1,4 +1,4 @@
-//! Joins the page's files into one document, and states the policy that lets only those run.
+//! Joins the status page's HTML, CSS and scripts into one document. Its Content Security Policy lets only those run.
 
 use std::sync::LazyLock;
 

@@ -1,4 +1,4 @@
-//! Serves the page on loopback, at an address that only the operator knows, with logs and hardware.
+//! Serves the status page, including logs and hardware, on loopback under a secret URL that only the operator knows.
 
 use std::net::Ipv4Addr;
 use std::path::PathBuf;
@@ -71,7 +71,8 @@ struct Site<S> {
 }
 
 impl<S> Site<S> {
-    /// Returns what a name with the secret asks for. Other users of this computer can reach the port too.
+    /// Returns the view that the path `name` asks for, if the path begins with the secret.
+    /// Other users of this computer can reach the port too.
     fn view(&self, name: &str) -> Option<View> {
         let (secret, name) = name.split_once('/')?;
         match Route::of(name) {

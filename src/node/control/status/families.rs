@@ -1,4 +1,6 @@
-//! The IPv6 addresses of hosts, as a part of the status.
+//! Adds the IPv6 addresses of hosts to the status, and reads them back.
+//!
+//! A host's number is its IPv4 address, from which its IPv6 address is derived. Even an IPv6-only host has one.
 //!
 //! Other crates build [`Status`](super::Status) by literal, so it cannot get new fields: these exist in its JSON only.
 

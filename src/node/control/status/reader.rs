@@ -1,4 +1,4 @@
-//! Collects the [`Status`] from the subjects, the store and the services.
+//! Collects the [`Status`] from the subjects (the values that the node's tasks share), the store and the services.
 
 use std::collections::{BTreeMap, BTreeSet, HashMap, HashSet};
 use std::net::{IpAddr, Ipv4Addr};

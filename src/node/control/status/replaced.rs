@@ -1,4 +1,4 @@
-//! Takes replaced machines off the list. Does no I/O.
+//! Removes machines whose hardware was replaced from the status's list of machines. Does no I/O.
 //!
 //! The last state of a machine stays for days, with the name that it had. While the machine is offline it cannot
 //! correct that name, so the configuration decides.
@@ -18,8 +18,8 @@ const BOOTING: Duration = Duration::from_secs(120);
 
 /// Removes the offline machines whose names belong to other hardware, and renames those that have a new name.
 ///
-/// `configured_for` is the age of the configuration. An older state is no news of a replaced machine: when its own state
-/// is revoked, that of its last boot server takes the place.
+/// `configured_for` is the age of the configuration. A state older than that does not show that a replaced machine is booting:
+/// when the machine's own state is revoked, the old state from the node that last booted it reappears.
 pub(super) fn correct(
     states: &mut BTreeMap<Mac, KnownState>,
     configuration: &Configuration,
@@ -44,7 +44,7 @@ pub(super) fn correct(
             true
         } else if let Some(name) = named.get(mac) {
             (*name).clone_into(&mut state.name);
-            // NICs with one address take turns, so the latest one stands for the machine.
+            // NICs that share one IP address are used one at a time, so only the latest one represents the machine.
             let address = |mac: &Mac| configuration.reserved(ClientKey::ethernet(mac.0));
             let other = latest.get(name).map(|(.., latest)| latest).filter(|latest| *latest != mac);
             other.and_then(address).is_none_or(|shared| address(mac) != Some(shared))

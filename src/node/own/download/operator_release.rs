@@ -76,7 +76,8 @@ impl Download {
 
 /// Returns a release that machines boot, if they do not boot `own`.
 ///
-/// It is one of the `whole` releases. Only a removal is worth the download of the root of another `held` one.
+/// Prefers the `whole` releases, whose roots are complete here. Falls back to a `held` one, whose root must still be
+/// downloaded, only if `own` was removed.
 fn replacement(choice: Choice<'_>, own: ObjectId, held: &ReleaseMap, whole: &ReleaseMap) -> Option<ObjectId> {
     let booted = booted_releases(choice);
     if booted.contains(&own) {

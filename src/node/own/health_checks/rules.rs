@@ -10,7 +10,8 @@ use crate::subjects::Fault;
 
 /// Longest pause after a failure, so that a repaired machine is soon shown as such.
 const RETRY: Duration = Duration::from_secs(60);
-/// How long the line of a failing check stays. Each new one is sent to all nodes, and may differ only by a number.
+/// How long a failing check's published output line is kept before a newer line replaces it.
+/// Each new line is sent to all nodes, and may differ only by a number.
 const LINE_LIFETIME: Duration = Duration::from_secs(600);
 
 /// A check that has failed.

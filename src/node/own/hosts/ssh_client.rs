@@ -173,9 +173,10 @@ fn with_offline(mut live: Vec<Claim>, mut offline: Vec<Claim>) -> Vec<Claim> {
     live
 }
 
-/// Gives each name the address that `/etc/hosts` of the machines has, and the keys of the nodes that claim both.
+/// Maps each name to its address, by the rules for `/etc/hosts`, and to its host keys.
 ///
-/// Two nodes do so after a quick reboot, until the old one counts as dead.
+/// The keys are those of all nodes that claim that name and address. After a quick reboot two nodes do, until the old one
+/// counts as dead.
 fn machines<'a>(
     claims: &'a [Claim],
     keys: &Keys<'a>,

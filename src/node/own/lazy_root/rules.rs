@@ -1,4 +1,7 @@
 //! Decides when a root is mounted before it is complete, and which nodes its reader may ask.
+//!
+//! The reader is the process that fetches missing chunks when the kernel reads them. The boot set lists the chunks that
+//! other machines have read while booting this root.
 
 use std::time::Duration;
 
@@ -14,7 +17,7 @@ const WORTH: Duration = Duration::from_secs(3);
 const USUAL_RATE: u64 = 125_000_000;
 /// What a boot reads if its boot set is not known. The reader takes all of that from a node with the whole root.
 const USUAL_READS: u64 = 32 << 20;
-/// Such reads may cost each node with the whole root the size of the root divided by this number.
+/// Limits the reads of boots without a boot set: per node with the whole root, the root's size divided by this number.
 const EXTRA_PART: u64 = 10;
 /// Most nodes that the reader asks.
 const MAX_NODES: usize = 32;
@@ -24,6 +27,7 @@ pub(super) struct RootAvailability<'a> {
     pub(super) me: NodeId,
     pub(super) rack: &'a str,
     pub(super) copies: Copies<'a>,
+    /// The number of chunks of the whole root.
     pub(super) chunks: u32,
     pub(super) holdings: &'a [PeerHolding],
 }
@@ -47,7 +51,8 @@ impl<'a> RootAvailability<'a> {
 
     /// Whether init starts noticeably sooner if it does not wait for the `missing` bytes, which arrive at `rate`.
     ///
-    /// Without a boot set only a few machines of a crowd go ahead. The others follow when those have published one.
+    /// Without a boot set, only the few downloading machines with the lowest node ids start early. The others follow once
+    /// a boot set is published.
     pub(super) fn saves_time(&self, missing: u64, rate: Option<u64>, has_boot_set: bool) -> bool {
         let whole = self.classes().filter(|(holds, _)| *holds == Coverage::All).count() as u64;
         let before =
@@ -58,6 +63,7 @@ impl<'a> RootAvailability<'a> {
             && (has_boot_set || before * USUAL_READS <= self.copies.root.blob.size / EXTRA_PART * whole)
     }
 
+    /// Returns the other nodes that serve HTTP and hold any of the root, each with how much it holds.
     fn classes(&self) -> impl Iterator<Item = (Coverage, &'a MemberInfo)> {
         let others = self.copies.nodes.iter().filter(|node| node.node != self.me && node.http_port > 0);
         others.filter_map(move |node| {

@@ -28,7 +28,7 @@ impl LinkWatch {
         Ok(Self { link, changes, known, look_at: None })
     }
 
-    /// Waits for a change. Only the kernel wakes it. Cancel safe.
+    /// Waits for a change, without polling. Cancel safe.
     pub(super) async fn changed(&mut self) {
         loop {
             let Some(at) = self.look_at else {

@@ -1,4 +1,4 @@
-//! Decides whose DHCP answers a machine follows.
+//! Decides whose DHCP answers a machine follows: those of the fabric's nodes, or those of the site's own DHCP server.
 
 use std::net::Ipv4Addr;
 
@@ -17,7 +17,7 @@ pub(super) struct Situation<'a> {
     pub(super) provisional_name: &'a str,
     pub(super) address: Ipv4Addr,
     pub(super) client_lease: &'a ClientLease,
-    /// The offer of the server that the machine's node has yielded to.
+    /// An offer from the site's DHCP server, if this machine's node has left the addresses to that server.
     pub(super) offer: Option<ServerOffer>,
 }
 

@@ -18,7 +18,7 @@ pub(super) use self::manager::has_rules;
 pub(super) const DHCP_SERVER: u16 = 67;
 const DHCP_CLIENT: u16 = 68;
 const BOOT_SERVER: u16 = 4011;
-/// Stand for the port of a client or of a TFTP transfer. By default Linux gives them to no connection.
+/// Ports that probes use in place of a client's port or a TFTP transfer's. They lie above Linux's default ephemeral range.
 const ANY_PORTS: RangeFrom<u16> = 61_000..;
 /// Stands for a client without an address, because a probe cannot come from 0.0.0.0.
 const NO_ADDRESS: Ipv4Addr = Ipv4Addr::new(0, 0, 0, 1);
@@ -82,7 +82,7 @@ struct Found {
     untested: Blocked,
 }
 
-/// Counts the packets of other hosts that could not have come if those ports were `blocked`.
+/// Counts the packets from other hosts that could not have arrived if the `blocked` ports were closed.
 fn arrivals(blocked: &Blocked, tftp: &TftpCounters) -> u64 {
     let requests = tftp.snapshot().requests;
     if blocked.udp.contains(&TFTP) {

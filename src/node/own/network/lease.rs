@@ -34,7 +34,7 @@ impl Network {
 
     async fn apply_mtu(&self) -> anyhow::Result<()> {
         let holding = self.lease.get();
-        // After a takeover the site's MTU stays until the next boot, as the neighbours' does.
+        // After the nodes take over DHCP from the site's server, the site's MTU stays until the next boot, as on the neighbours.
         let Some(lease) = holding.site_lease().filter(|_| !holding.is_withdrawn) else { return Ok(()) };
         let mtu = lease.terms.mtu.map(u32::from);
         // The settings may name an MTU, so the node must have them first.
@@ -98,7 +98,7 @@ impl Network {
         Ok(links.into_values().flat_map(|link| link.routes).collect())
     }
 
-    /// Whether the lease names the default router. The operator's kernel argument takes precedence.
+    /// Whether the default router is to be taken from the lease. The operator's kernel argument takes precedence.
     fn takes_router(&self) -> bool {
         match self.settings.get() {
             Some(settings) => {

@@ -1,4 +1,4 @@
-//! Compares the network with the kernel after each of its notifications, and restores what is missing.
+//! Compares the configured network with the kernel's state after each netlink notification, and restores what is missing.
 
 use std::time::Duration;
 
@@ -23,7 +23,7 @@ const RETRY: Duration = Duration::from_secs(5);
 pub(crate) struct Repairs {
     attempts: Attempts,
     started: Instant,
-    /// When the next comparison is due; `None` at rest.
+    /// When the next comparison is due; `None` if none is scheduled.
     due: Option<Instant>,
     /// The least time from a notification to the next comparison.
     rest: Duration,
@@ -36,7 +36,7 @@ impl Default for Repairs {
 }
 
 impl Repairs {
-    /// Waits until a comparison is due. At rest only the kernel wakes it. Cancel safe.
+    /// Waits until a comparison is due. If none is scheduled, waits for a notification of the kernel first. Cancel safe.
     pub(super) async fn due(&mut self, changes: &LinkChanges) {
         loop {
             tokio::select! {
@@ -91,7 +91,7 @@ impl Network {
         let (repaired, state, attempts) = spawn_change(work).await?;
         self.repairs.attempts = attempts;
         if repaired.as_ref().is_err_and(NetlinkError::is_interrupted) {
-            // That says nothing about this machine's own interfaces.
+            // An interrupted netlink listing says nothing about this machine's own interfaces, so only retry later.
             self.repairs.rest = self.repairs.rest.max(RETRY);
             self.repairs.due = Some(Instant::now() + self.repairs.rest);
             return Ok(());

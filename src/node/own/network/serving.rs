@@ -1,8 +1,9 @@
-//! Checks whether the node can serve, at its start and after each notification of the kernel.
+//! Checks whether booting machines can reach this node, at its start and after each netlink notification.
 //!
 //! The node follows its interface and its address, and restores the addresses that it has added to an operator's
-//! computer. Anything else becomes its fault. Only while it has one does it check without a notification.
-//! The kernel announces neither a second server nor a redirected request, so an operator's computer polls for those.
+//! computer. It reports any other problem as a fault, and repeats the check on a timer only while that fault lasts.
+//! The kernel sends no notification when another program binds the DHCP or TFTP port, or when a rule redirects a
+//! machine's request. So an operator's computer polls for those two cases.
 
 use std::net::{IpAddr, Ipv4Addr};
 use std::time::Duration;
@@ -70,13 +71,13 @@ pub(crate) struct ServingCheck {
     /// The index and the address of the interface to poll for, and when that is due; `None` on a booted machine.
     polled: Option<(u32, Ipv4Addr, Instant)>,
     started: Instant,
-    /// When the next check is due; `None` at rest.
+    /// When the next check is due; `None` if none is scheduled.
     due: Option<Instant>,
     /// Since when the interface lacks an address that the node has not added.
     lost_address_at: Option<Instant>,
 }
 
-/// The notifications that only this check needs.
+/// The netlink notifications that only this check needs: those about routing and about the firewall.
 pub(super) struct Additions {
     routes: LinkChanges,
     /// `None` if the kernel has no nftables.
@@ -175,12 +176,13 @@ impl ServingCheck {
 }
 
 impl Network {
-    /// Whether the node checks its network. In the first stage, PID 1 does. A stand-in serves only for seconds.
+    /// Whether the node checks its network. In the first stage, PID 1 does.
+    /// A stand-in, the node that serves during `node upgrade`, runs only for seconds and does not check.
     pub(super) fn checks_serving(&self) -> bool {
         self.phase.get() != Phase::FirstStage && !self.options.role.is_stand_in()
     }
 
-    /// Follows the interface and the address, restores what is the node's own, and publishes the rest as its fault.
+    /// Follows the interface and its address, and restores the node's added addresses. Reports other problems as a fault.
     pub(super) async fn check_serving(&mut self) {
         self.serving.due = None;
         if self.checks_serving() {

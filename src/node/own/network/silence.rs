@@ -1,6 +1,7 @@
 //! Notices that machines take leases from this node, and that no request for a boot script follows.
 //!
-//! The probes of `firewall` begin as outgoing packets, so they miss the NAT of incoming ones.
+//! That points to NAT rules which redirect incoming requests. The probes of `firewall` cannot find such rules, because
+//! they begin as outgoing packets.
 
 use std::time::{Duration, Instant};
 
