@@ -1,7 +1,8 @@
 //! Decides whether a [`Policy`] allows a [`Plan`].
 //!
-//! It judges the heads that the approver is about to publish, and what they mean for machines. It does not matter which
-//! command or which files have led to them. Each kind of head that it does not name is refused.
+//! The approver is the operator who signs a proposal. This module checks the heads that the approver is about to publish,
+//! and what they mean for machines, whichever command or files have led to them. It refuses any kind of head without a rule.
+//! In the error messages, "it" is either the proposal or the policy.
 
 mod builds;
 mod rollouts;
@@ -46,7 +47,7 @@ pub(crate) fn check_plan(
         }
     };
     let judge = Judge { policy, view, operator, publication, before, after };
-    // These heads follow from a new configuration, and that is judged.
+    // Skip the heads that only follow from a new configuration (`Succession`): the configuration itself is checked.
     let succession = judge.has_settings().then(|| Succession::to(&after.configuration, view, Some(policy)));
     let follows = |dated: &DatedHead| succession.as_ref().is_some_and(|heads| heads.has(&dated.head));
     publication.read().filter(|dated| !follows(dated)).try_for_each(|dated| judge.head(&dated))?;
@@ -64,6 +65,7 @@ struct Judge<'a> {
 }
 
 impl Judge<'_> {
+    /// Checks that the policy allows one head of the plan.
     fn head(&self, DatedHead { head, basis, .. }: &DatedHead) -> anyhow::Result<()> {
         let policy = self.policy;
         let known = self.before.heads.get(&head.name).and_then(|known| known.head.target);
@@ -77,7 +79,7 @@ impl Judge<'_> {
                 Ok(())
             }
             (Decision::Config, Some(id)) => self.settings(id),
-            // The configuration's list decides these, and that is judged.
+            // These memberships follow from `admit = "listed"` in the new configuration, which is checked itself.
             (Decision::Member(name), _) if list::is_listed(name) && self.has_settings() => Ok(()),
             // A proposer who may list machines could make them known that way too.
             (Decision::Accepted(_), Some(_))
@@ -122,6 +124,7 @@ impl Judge<'_> {
         self.publication.read().any(|dated| is_selected(Decision::of(&dated.head)))
     }
 
+    /// Whether the plan replaces the active settings.
     fn has_settings(&self) -> bool {
         self.before.heads.object(Head::CONFIG) != self.after.heads.object(Head::CONFIG)
     }
@@ -172,8 +175,8 @@ impl Judge<'_> {
         Ok(LoadedConfig { configuration: self.view.lookups.read(&files, settings)?, files })
     }
 
-    /// Checks that the withheld secrets keep their content from the first `signed` files to the second.
-    /// Those may be an operator's, whose waves the proposer finishes.
+    /// Checks that no secret that the policy hides from the proposer changes. `signed` is `[old, new]`.
+    /// The new files may come from an operator, if the proposer finishes that operator's waves.
     fn withheld(&self, signed: &[ConfigurationFiles; 2]) -> anyhow::Result<()> {
         let [before, after] = signed.each_ref().map(|files| self.access().withheld(files));
         for (name, secret) in &after {

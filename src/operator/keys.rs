@@ -62,7 +62,7 @@ pub fn list(fabric: &Fabric, own: Option<&Operator>) -> Vec<Key> {
     keys
 }
 
-/// Refuses the name of a valid key.
+/// Refuses `name` for a new key if a key that is not revoked already has that name.
 ///
 /// # Errors
 /// If one of the `keys` has it.

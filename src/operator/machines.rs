@@ -1,4 +1,4 @@
-//! A machine, as far as the rules of commands need to know it. A node derives it from its assessment.
+//! The summary of a machine's state that commands use to plan a change. A node derives it from its full status of the machine.
 
 use std::collections::HashSet;
 use std::net::Ipv4Addr;
@@ -70,7 +70,7 @@ pub struct Machine {
     pub system: Option<System>,
     /// The mark that an operator has set on the machine, unless a boot has ended that.
     pub mark: Option<Kind>,
-    /// What an order lets it boot once, as `NAME@VERSION`.
+    /// The machine's pending one-time boot, as `NAME@VERSION`.
     pub order: Option<String>,
     /// The generation of the settings that it has applied.
     pub configured: u64,
@@ -150,7 +150,7 @@ pub fn check_arch<'a>(
     Ok(())
 }
 
-/// Lists each machine of `configuration` once among the `seen` ones.
+/// Returns the `seen` machines, plus one entry for each listed machine that no node has seen.
 ///
 /// Nodes have an entry for each NIC of a machine, and none for a machine without a MAC address.
 /// Machines that no node has seen get the stage `unseen`.
@@ -175,7 +175,8 @@ pub fn complete(
     machines
 }
 
-/// Takes the unseen `machines` for forgotten ones, unless `configuration` lacks their hardware.
+/// Changes the stage `Unseen` to `Unknown`, because a restarted node may have forgotten machines.
+/// A machine without a MAC address, client identifier or UUID in `configuration` stays `Unseen`.
 pub(crate) fn assume_forgotten(machines: &mut [Machine], configuration: &Configuration) {
     let identified = configuration.identified();
     for machine in machines {

@@ -102,7 +102,8 @@ pub fn ended_by_boot(heads: &Heads) -> Generations {
     marks
 }
 
-/// Returns the mark of a machine that last began to boot while its mark had the generation `booted_at`.
+/// Returns the mark of `machine`, unless a boot has ended it.
+/// `booted_at` is the generation that the mark had when the machine last began to boot.
 pub fn of(heads: &Heads, machine: &str, booted_at: u64) -> Option<Mark> {
     let known = heads.get(&head_name(machine))?;
     let kind = Kind::of(&known.head)?;

@@ -1,4 +1,6 @@
 //! The members of a fabric, and the rules for admitting and revoking machines. No I/O.
+//!
+//! "The list" means admission by `admit = "listed"`, which gives a listed machine a key and the membership `NAME.listed`.
 
 use std::collections::{BTreeMap, BTreeSet, HashSet};
 
@@ -24,9 +26,9 @@ pub struct Members {
     pub members: Vec<MemberStatus>,
     /// The machines that wait to be admitted, under their names in the configuration.
     pub waiting: Vec<WaitingStatus>,
-    /// The names that some of them report instead.
+    /// The names that waiting machines report, where `waiting` has the configured name instead.
     pub reported: BTreeMap<NodeId, String>,
-    /// Why some of them count as revoked.
+    /// The waiting machines that count as revoked, each with the reason.
     pub revoked: BTreeMap<NodeId, String>,
 }
 
@@ -261,7 +263,7 @@ pub fn choose(machine: &str, name: Option<&str>, members: &Members) -> anyhow::R
     Ok((name, node))
 }
 
-/// Returns all waiting machines, if their names differ.
+/// Returns the member name and the node of each waiting machine. Fails if two have the same name.
 pub fn all_waiting(members: &Members) -> anyhow::Result<Vec<(String, NodeId)>> {
     let mut chosen = BTreeMap::new();
     for waiting in &members.waiting {
@@ -310,8 +312,9 @@ pub fn displaced(chosen: &[(String, NodeId)], all: bool, members: &Members) -> V
     taken.filter_map(|member| member.node).collect()
 }
 
-/// Returns the names to withdraw for the machine `wanted`: all that its key has, and that of the list.
-/// The withdrawal of its own name keeps the next configuration from admitting it again.
+/// Returns the member names to withdraw for the machine `wanted`.
+/// These are all names of its key, and `NAME.listed`. Withdrawing the plain `NAME` keeps the next configuration from
+/// admitting the machine again.
 pub fn to_revoke(wanted: &str, members: &Members) -> BTreeSet<String> {
     let valid = || members.members.iter().filter(|member| member.node.is_some());
     let is_selected = |member: &&MemberStatus| {

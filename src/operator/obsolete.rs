@@ -30,7 +30,7 @@ pub fn dead<'a>(
     now: Option<u64>,
 ) -> Vec<(&'a KnownHead, Vec<u8>)> {
     let listed: HashSet<String> = configuration.names().map(str::to_ascii_lowercase).collect();
-    // The node in a version without a number reads no archives, and would admit a revoked machine.
+    // A version with `basis.number == 0` has an old program, which reads no archives and would admit a revoked machine.
     let has_old_nodes = builds::with_prefix(heads, "version/").any(|(known, ..)| known.basis.number == 0);
     let is_dead = |known: &&KnownHead| {
         let head = &known.head;

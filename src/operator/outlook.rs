@@ -1,4 +1,6 @@
 //! Says which versions the machines of an image boot, why, and how an operator changes that.
+//!
+//! A cohort is a set of machines that boot the same versions for the same reason. A `label` is a `NAME@VERSION`.
 
 use config::release::find_release;
 use fabric::trust::Arch;

@@ -81,11 +81,11 @@ use crate::view::{ClusterView, View};
 pub struct Planned {
     /// What the operator should know, also if the request is refused.
     pub notes: Vec<Note>,
-    /// The plan with its particulars, or why there is none.
+    /// The plan and the details that the command reports, or why the request is refused.
     pub result: anyhow::Result<(Plan, Outcome)>,
 }
 
-/// Decides what becomes of a `request` of `author`.
+/// Turns a `request` of `author` into a plan, or refuses it.
 #[must_use]
 pub fn plan(view: &View<'_>, author: &Author, request: Request) -> Planned {
     let mut planner = Planner { view, author, notes: Vec::new() };
@@ -110,7 +110,7 @@ pub fn plan(view: &View<'_>, author: &Author, request: Request) -> Planned {
     Planned { notes: planner.notes, result }
 }
 
-/// A plan with its particulars, or why there is none.
+/// A plan and the details that the command reports, or why the request is refused.
 type Decided = anyhow::Result<(Plan, Outcome)>;
 
 /// What the rules of a request read, and the notes that they have made so far.
@@ -262,7 +262,7 @@ pub(crate) enum CommitAction {
     Unlogged,
     /// Logs and publishes the plan without an approval: it follows from a rule that operators have signed.
     Rule,
-    /// Gets the switching of these machines approved.
+    /// Gets approval for switching the power of these machines.
     Switching(Vec<String>),
 }
 
@@ -332,7 +332,7 @@ impl Plan {
         Self::with(view, signer, None, allowed)
     }
 
-    /// Returns the plan for a command whose effects are its purpose, so that no harm refuses its `publication`.
+    /// Returns the plan for `publication`, and refuses no harm: the command's effects are intended.
     fn on_purpose(view: &View<'_>, publication: Publication) -> Self {
         let mut after = None;
         if concerns_booting(&publication) {
@@ -424,9 +424,10 @@ fn decides_boots(decision: Decision<'_>) -> bool {
     }
 }
 
-/// Lets the versions that the change gives to machines outrank a removal that this computer has not seen.
+/// Re-signs each version that the change brings into use.
 ///
-/// The removal then loses and is reported as a conflict, whichever command has brought the version into use.
+/// A removal of that version which this computer has not seen then loses, and is reported as a conflict.
+/// This holds for every command that brings a version into use.
 fn claim_versions(view: &View<'_>, after: &Choices<'_>, signer: &mut Signer<'_>) -> anyhow::Result<()> {
     let now = view.moment.seconds;
     let before = view.choices().map_or_default(|before| ColdStart::of(before).needs(now));

@@ -1,6 +1,6 @@
 //! Describes what a proposer without a key may change.
 //!
-//! A policy first refuses the requests that it can never allow. What the others would sign goes to the [judge](crate::judge).
+//! A policy first refuses the requests that it can never allow. The [judge](crate::judge) checks the plans of all other requests.
 //! In a configuration, it refuses each section and each file that it does not name.
 
 mod requests;
@@ -70,11 +70,11 @@ impl fmt::Display for Right {
 pub struct Policy {
     /// The kinds of change.
     pub rights: BTreeSet<Right>,
-    /// The groups whose machines it may change. `all` includes unlisted machines.
+    /// The groups whose machines the proposer may change. `all` includes unlisted machines.
     pub groups: BTreeSet<String>,
-    /// The images that it may build, and give to those machines.
+    /// The images that the proposer may build, and give to those machines.
     pub images: BTreeSet<String>,
-    /// The secrets that it may give to them. A name that ends with `*` stands for all that begin so.
+    /// The secrets that the proposer may give to those machines. A name that ends with `*` matches by prefix.
     pub secrets: BTreeSet<String>,
     /// Fewest canaries of a rollout.
     pub canary: u32,
@@ -207,7 +207,7 @@ impl Policy {
 
 /// Whether a proposer may let the rollout `known` continue without `machine`.
 ///
-/// A machine that has failed or is down must keep the next one waiting. It may go only if it has not come back from a reboot
+/// A machine that has failed or is down must block the next one. It may be skipped only if it has not come back from a reboot
 /// or a finished rollout, and no other machine waits for a turn.
 pub(crate) fn may_skip(known: &RolloutStatus, machine: &RolloutMachine) -> bool {
     if !machine.is_down() && !machine.unhealthy && machine.state != State::Returned {

@@ -19,7 +19,8 @@ use serde::{Deserialize, Serialize};
 
 use crate::decisions::MAX_PROPOSER;
 
-/// The first line. Without a forced command, sshd gives a proposal to root's shell, which must read no further.
+/// The first line, which makes a shell exit.
+/// If the SSH key has no forced command, sshd pipes the proposal into root's shell, which must not execute the rest.
 ///
 /// After a mere `exit`, the csh of BSD goes on with the rest of a pipe.
 pub const GUARD: &str =

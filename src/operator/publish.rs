@@ -121,7 +121,7 @@ impl Fabric {
     /// # Errors
     /// If the store does not have it, or this program does not understand it.
     pub fn configuration(&self, settings: &Settings) -> anyhow::Result<Arc<Configuration>> {
-        // The steps of one command open the fabric again and again.
+        // Cache the last result, because the steps of one command open the fabric again and again.
         static LAST: Mutex<Option<(Settings, Arc<Configuration>)>> = Mutex::new(None);
         let files = settings::configuration_files(&self.store, settings)?;
         // The settings name the files by their hash. These fields do not affect the result.
@@ -272,7 +272,7 @@ impl Published {
         self.freed += later.freed;
     }
 
-    /// Returns how far a publication has come that has changed this, and has not stored its heads yet.
+    /// Returns the progress of a publication that has made these changes, and has not stored its heads yet.
     #[must_use]
     pub fn progress(&self) -> Progress {
         if self.removed.is_empty() { Progress::Unchanged } else { Progress::Deleted }

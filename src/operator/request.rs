@@ -128,7 +128,8 @@ pub enum Request {
 /// How much a request depends on the node on this computer.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum NodeRequirement {
-    /// The request needs the node's list of machines for their turns. One that has just connected gets time to say what it runs.
+    /// The request needs the node's list of machines for their turns.
+    /// A machine that has just connected gets time to report what it runs.
     Turns,
     /// If a node runs, its answers decide.
     Answers,

@@ -16,7 +16,7 @@ use crate::choice::Chooser;
 use crate::publish::{Draft, Fabric, Intent, LEAP, Publication, Signer, leap};
 use crate::waves::settings_id;
 
-/// The generations by which a pause or a way back is ahead: as many as 16 other decisions take.
+/// Added to the generation of a pause or a rollback, so that it outranks 16 concurrent decisions about the rollout.
 const CAREFUL: u64 = 16 * LEAP;
 
 /// What operators have signed about the versions of machines: now, or [after](Self::after) a change.
@@ -58,7 +58,7 @@ impl Choices<'_> {
     ) -> anyhow::Result<Choices<'static>> {
         let mut heads = fabric.heads.clone();
         for head in &publication.heads {
-            // Publishing reports a head that must not lose.
+            // Ignore a failed merge here. Publishing reports it, if the head must not lose.
             let _ = heads.merge(head);
         }
         let new_object = |id: ObjectId| publication.objects.iter().find(|object| Hash::of(object) == id.0);
@@ -189,7 +189,7 @@ fn take_over_machines(signer: &mut Signer<'_>, rollout: &Rollout) -> anyhow::Res
 }
 
 /// Finishes the waves, because `signer` makes other settings active. Only nodes that do not know waves need that.
-/// They also skip the `retired` hardware.
+/// The finished waves also skip the `retired` hardware.
 pub(crate) fn supersede_waves(
     signer: &mut Signer<'_>,
     retired: &BTreeSet<rollout::Mac>,

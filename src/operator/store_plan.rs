@@ -2,6 +2,7 @@
 //!
 //! [`plan`] judges only the releases and roots that its facts list. A deleted release loses those of its blobs that
 //! nothing else keeps. A root has a verdict of its own, because only few nodes keep the root of a release in use.
+//! A release is the signed object that describes one build of a version, and names its blobs.
 
 mod facts;
 #[cfg(test)]
@@ -22,7 +23,7 @@ pub enum StoreDecision {
     Fetch(FetchReason),
     /// The node neither downloads nor deletes the release or root.
     Keep(KeepReason),
-    /// The release or root stays while the disk has room, and shortens the next download and the way back.
+    /// The release or root stays while the disk has room, because it shortens the next download and a rollback.
     Spare(SpareReason),
     /// The node deletes the release or root.
     Delete(DeleteReason),

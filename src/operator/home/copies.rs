@@ -1,4 +1,5 @@
-//! Records which configuration each local copy held when `config get` or `config set` last used that copy.
+//! Records which signed configuration each working copy held when `config get` or `config set` last used that copy.
+//! A copy is a file or directory on this computer in which the operator edits the configuration.
 //!
 //! The record is in the fabric's directory, so that the copies stay as the operator wrote them. It only makes the
 //! search for [undone changes](config::configuration::undone) more exact.
@@ -26,7 +27,7 @@ pub(super) struct KnownCopy {
 }
 
 impl Home {
-    /// Returns the settings whose configuration the files at `path` were last.
+    /// Returns the id of the settings whose configuration the copy at `path` held when it was last used.
     pub fn copy_at(&self, path: &Path) -> Option<ObjectId> {
         let (path, operator) = self.key_of(path)?;
         let mut copies = self.copies().into_iter();

@@ -1,4 +1,6 @@
-//! The public facts of a fabric, for a computer that has only a checkout: it checks files, and builds images.
+//! Writes and reads a fabric's public description: its trust root, its subnet, and whether it is private.
+//!
+//! With this file, a computer that has only a git checkout can check configuration files and build images.
 
 use std::fs;
 use std::io::ErrorKind;

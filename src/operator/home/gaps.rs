@@ -24,7 +24,7 @@ pub struct Gap {
     pub is_lost: bool,
 }
 
-/// The names in a store or a backup, and its content.
+/// The heads and pins of a store or a backup, and the objects and blobs that it contains.
 pub(super) struct Inventory<'a> {
     pub(super) trust_root: TrustRoot,
     pub(super) signed: &'a [Bytes],

@@ -18,7 +18,7 @@ use serde::{Deserialize, Serialize};
 
 /// The file in the store's directory.
 pub(super) const FILE: &str = "peers.json";
-/// Most addresses. If nine machines in ten are gone, all of these are gone once in 850 times.
+/// Maximum number of addresses. If 90% of the machines are offline, the chance that all of these are offline is 1 in 850.
 const MAX_PEERS: usize = 64;
 
 /// The swarm addresses of some other nodes, the most promising first.
@@ -55,7 +55,7 @@ impl KnownPeers {
     /// If the file cannot be written. The old list then stays.
     pub fn write(&self, store: &Path) -> anyhow::Result<()> {
         let path = store.join(FILE);
-        // Root's node may write it for the directory's owner.
+        // The node may run as root, and the directory's owner must still be able to read the file.
         whole_file::replace_readable(&path, &serde_json::to_vec_pretty(self)?)
             .with_context(|| format!("cannot write {}", path.display()))
     }

@@ -13,7 +13,7 @@ use serde::{Deserialize, Serialize};
 use crate::home::{Home, PROPOSERS};
 use crate::proposal::plain_name;
 
-/// Size at which the refusals of a proposer move to a second file, and replace what that had: at least 200 entries.
+/// Size at which a proposer's log of refusals is rotated, which overwrites the older file. It holds at least 200 entries.
 const MAX_SIZE: u64 = 256 << 10;
 /// Longest reason of a refusal in bytes.
 pub const MAX_WHY: usize = 400;
@@ -50,7 +50,7 @@ impl Home {
         self.0.join(PROPOSERS).join(format!("{}.{ending}", plain_name(proposer)))
     }
 
-    /// Waits until no other command of `proposer` is between its plan and its commit. Dropping the file ends the turn.
+    /// Waits until no other command of `proposer` is between its plan and its commit. Dropping the file releases the lock.
     ///
     /// # Errors
     /// If the file cannot be made or locked.

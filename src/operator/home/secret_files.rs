@@ -1,4 +1,4 @@
-//! Keeps a wrong file name from destroying or publishing a key or a backup.
+//! Refuses to overwrite a key or a backup, or to serve one on the network, when the operator names the wrong path.
 
 use std::fs;
 use std::path::{Path, PathBuf};
@@ -35,7 +35,7 @@ pub fn refuse_as_output(path: &Path) -> anyhow::Result<()> {
 }
 
 impl Home {
-    /// Refuses to give everybody a `directory` that has this fabric's keys, or the key or the backup of any fabric.
+    /// Refuses to serve a `directory` that contains this fabric's keys, or any fabric's key or backup.
     pub fn refuse_to_serve(&self, directory: &Path) -> anyhow::Result<()> {
         self.check_served(directory).map(drop)
     }

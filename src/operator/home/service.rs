@@ -1,4 +1,6 @@
-//! The settings file of the service `bootfabric-up`. Root's commands follow it, so that they mean the service's fabric.
+//! Reads the environment file of the systemd service `bootfabric-up`.
+//!
+//! Commands that root runs take their default directories from this file, so they act on the same fabric as the service.
 
 use std::collections::BTreeMap;
 use std::fs;

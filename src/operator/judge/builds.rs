@@ -1,4 +1,6 @@
-//! Judges a new version. Its loaders are the only part of it that nodes may give to the machines of another image.
+//! Checks that a policy allows a new version of an image.
+//!
+//! Most checks concern the version's loaders: they are its only part that nodes may serve to machines of another image.
 
 use fabric::id::Hash;
 use fabric::trust::{Head, SignedRelease};
@@ -49,7 +51,7 @@ impl Judge<'_> {
         Ok(())
     }
 
-    /// Judges the head with which DHCP names another boot file to all UEFI machines.
+    /// Judges the head of the fabric's first Secure Boot shim. That head changes the DHCP boot file of all UEFI machines.
     pub(super) fn first_shim(&self) -> anyhow::Result<()> {
         self.policy.check_right(Right::Build)?;
         require(self.policy.groups.contains(ALL), || {

@@ -15,7 +15,7 @@ use crate::policy::{Right, may_skip, require};
 use crate::waves::object_id;
 
 impl Judge<'_> {
-    /// Judges the `encoded` rollout as the next one of `group`.
+    /// Checks that the policy allows the `encoded` rollout as the next one of `scope`.
     pub(super) fn rollout(&self, scope: &Scope, encoded: &[u8]) -> anyhow::Result<()> {
         let new = Rollout::decode(encoded)?;
         let known = self.view.rollouts.iter().find(|known| known.scope == *scope);
@@ -27,7 +27,7 @@ impl Judge<'_> {
         if known.is_some_and(|known| only_closes(known, &new)) {
             return Ok(());
         }
-        // A release outranks what is over. `Judge::versions` keeps that within the policy's groups.
+        // `image release` may withdraw a rollout that is over. `Judge::versions` limits the effect to the policy's groups.
         let is_released = self.has_head(|decision| matches!(decision, Decision::Released { .. }));
         if is_released && new.is_withdrawn() && known.is_some_and(RolloutStatus::is_over) {
             self.policy.check_right(Right::Release)?;
@@ -74,7 +74,7 @@ impl Judge<'_> {
             .unwrap_or_else(|| linux::mac::Mac(mac).to_string())
     }
 
-    /// Checks that the policy has the kind, the group, the image and the machines of `rollout`.
+    /// Checks that the policy covers the kind, the group, the image and the machines of `rollout`.
     fn reach(&self, scope: &Scope, rollout: &Rollout) -> anyhow::Result<()> {
         let policy = self.policy;
         match rollout.kind {
@@ -95,7 +95,7 @@ impl Judge<'_> {
         policy.check_machines(&self.before.configuration, names.iter().map(String::as_str))
     }
 
-    /// Allows only a pause while a rollout of `group`, or with one of the same machines, is paused.
+    /// Requires `new` to be paused if a rollout of `scope`, or one that shares a machine, is paused.
     fn pauses(&self, scope: &Scope, new: &Rollout) -> anyhow::Result<()> {
         let is_paused =
             |status: &&RolloutStatus| status.rollout.action == Action::Hold || status.held_by_member;
@@ -114,7 +114,7 @@ impl Judge<'_> {
         }
     }
 
-    /// Checks that no other rollout continues because `new` takes the machine over that has stopped it.
+    /// Checks that `new` does not unblock another rollout by taking over the machine that blocks it.
     fn takes_over(&self, scope: &Scope, new: &Rollout) -> anyhow::Result<()> {
         for known in self.view.rollouts.iter().filter(|known| known.scope != *scope) {
             let all = known.rollout.machines.iter().zip(&known.machines);
@@ -164,7 +164,8 @@ impl Judge<'_> {
         })
     }
 
-    /// Allows a pause. Finishing gives a change to all machines at once, so they must have been healthy with it.
+    /// Judges a change of the existing rollout `known`, such as a pause or a finish.
+    /// Finishing gives a change to all machines at once, so they must have been healthy with it.
     fn end(&self, known: &RolloutStatus, new: &Rollout) -> anyhow::Result<()> {
         let is_adopted = new.target_candidate().is_some()
             && self.has_settings()
@@ -174,6 +175,7 @@ impl Judge<'_> {
         require(warning.is_none(), || warning.unwrap_or_default())
     }
 
+    /// Checks a new rollout against the policy's limits: `max-down`, draining, soak time and canaries.
     fn care(&self, scope: &Scope, new: &Rollout) -> anyhow::Result<()> {
         let policy = self.policy;
         require(new.action != Action::Finished, || {
@@ -192,7 +194,8 @@ impl Judge<'_> {
         require(new.canary <= most, || format!("it allows at most --canary {most}"))
     }
 
-    /// Returns how many of these `machines` may be down at once. A percentage counts at least `earlier` machines.
+    /// Returns how many of these `machines` may be down at once.
+    /// A percentage in the policy refers to their count, or to `earlier` if that is larger.
     fn most_down(&self, machines: &[rollout::Mac], earlier: usize) -> anyhow::Result<u32> {
         Ok(match self.policy.max_down {
             Some(most) => most.of(machines.len().max(earlier), 0),
@@ -200,7 +203,7 @@ impl Judge<'_> {
         })
     }
 
-    /// Checks how machines go down. A percentage counts at least `earlier` machines.
+    /// Checks the policy's `max-down` and draining. `earlier` is the size of the rollout that `new` rolls back, or 0.
     fn limits(&self, scope: &Scope, new: &Rollout, earlier: usize) -> anyhow::Result<()> {
         let most = self.most_down(&new.machines, earlier)?;
         require(new.max_down <= most, || {
@@ -213,7 +216,7 @@ impl Judge<'_> {
         })
     }
 
-    /// Checks that `max-down` also holds for the `new` rollout of `group` together with all others.
+    /// Checks that `max-down` also holds for the `new` rollout of `scope` together with all others.
     fn beside_others(&self, scope: &Scope, new: &Rollout) -> anyhow::Result<()> {
         // A rollout waits for no machine that it skips.
         let awaited = new.machines.iter().enumerate().filter(|(number, _)| !new.is_skipped(*number));
@@ -232,7 +235,7 @@ impl Judge<'_> {
                 }
             }
             if known.scope == *scope {
-                // The new rollout takes its place, and the next proposal would not count these.
+                // `new` replaces this rollout, so the next proposal would not count the machines that are still down.
                 require(is_down.is_empty(), || {
                     format!(
                         "{} is still down from the last rollout of {scope}",

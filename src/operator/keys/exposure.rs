@@ -1,4 +1,4 @@
-//! What the computers of an operator key can do and have read, besides signing.
+//! Finds what a stolen operator key exposes besides signing: its computers' memberships, and the secrets they could read.
 
 use std::collections::BTreeSet;
 
@@ -10,10 +10,11 @@ use model::{secure_boot, settings};
 
 use crate::publish::Fabric;
 
-/// Lowest generation of a node's own admission, which is the time in seconds. A count of changes never gets there.
+/// Lowest generation of a membership that a node has signed for itself.
+/// Such a head uses the Unix time as its generation. An ordinary count of changes never gets that high.
 const SELF_ADMITTED: u64 = 1_000_000_000;
 
-/// What must end or change with a key.
+/// The memberships to withdraw and the secrets to change when a key is revoked.
 #[derive(Debug, Default)]
 pub struct Exposure {
     /// The members that have admitted themselves with the key, as `up` does. This computer is not among them.
@@ -44,11 +45,11 @@ fn secret_files(fabric: &Fabric) -> BTreeSet<String> {
 }
 
 impl Exposure {
-    /// Reads it before `key` is revoked. `own` is the node of this computer.
+    /// Collects the exposure of `key`. Call this before the key is revoked. `own` is the node of this computer.
     pub(crate) fn of(fabric: &Fabric, key: OperatorId, own: Option<NodeId>) -> Self {
         let has_secure_boot = secure_boot::certificate(&fabric.heads).is_some();
         let mut exposure = Self { has_secure_boot, ..Self::default() };
-        // `member admit` is a decision. A node's own admission is none.
+        // The heads of `member admit` count as decisions. The membership that a node signs for itself does not.
         for known in fabric.heads.signed_by(key).filter(|known| !known.is_decision()) {
             if let Some((name, Some(node))) = known.head.membership()
                 && Some(node) != own

@@ -1,7 +1,7 @@
 //! The plans that decide whether members vouch for machines: the field `admit`, and the closing of an open fabric.
 //!
 //! While members vouch, the fabric has an admission key. A running machine that would be left without a voucher gets an
-//! ordinary membership first.
+//! ordinary membership first. An open fabric has no members: every node may join it. Closing it ends that.
 
 use std::collections::BTreeSet;
 
@@ -125,7 +125,7 @@ pub(super) fn close(planner: &mut Planner<'_>, request: &Close) -> Decided {
     let running = view.lookups.presence()?.machines;
     let members = admit_running(&mut signer, configuration, &running)?;
     if let Some(node) = &view.node {
-        // It no longer has the operator key when it starts again.
+        // This computer's node gets its membership here, because it does not have the operator key when it restarts.
         signer.own_membership(&plain_name(&node.own.name, node.id), node.id)?;
     }
     let acceptance = accept_running(view, &mut signer, None, Since::EarlierProgram)?;
@@ -160,7 +160,7 @@ pub(super) fn close(planner: &mut Planner<'_>, request: &Close) -> Decided {
     Ok((plan, Outcome::Closed(closed)))
 }
 
-/// Whether `machine` may have booted although no node got its DHCP requests, and has no fixed address in place of that.
+/// Whether nodes may miss the DHCP requests of `machine`, and no fixed `address` identifies it instead.
 fn may_boot_unseen(configuration: &Configuration, machine: &Machine) -> bool {
     let Some(address) = machine.address.filter(|address| !configuration.link().network.contains(*address))
     else {

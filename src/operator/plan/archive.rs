@@ -13,7 +13,7 @@ use crate::view::{ClusterView, View};
 const ENOUGH: usize = 256;
 /// With this many dead heads, commands say why they cannot archive them.
 const TOO_MANY: usize = 2048;
-/// Whether `fabric` has enough dead heads for an archive. That is cheaper to find out than a view.
+/// Whether `fabric` has enough dead (obsolete) heads for an archive. This check is cheaper than building a `View`.
 ///
 /// # Errors
 /// If the configuration cannot be read.

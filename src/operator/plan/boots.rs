@@ -24,7 +24,7 @@ use crate::request::{BmcPace, Cycle, NetworkBoot, Power, Switch};
 use crate::view::View;
 use crate::{foreign, versions};
 
-/// Most machines that are switched off, or get a one-time boot, without a question.
+/// Maximum number of machines that a command switches off, or gives a one-time boot, without asking for confirmation.
 const FEW: usize = 3;
 const NEEDS_NODE: &str = "this command needs a node on this computer: start `bootfabric up`, or use sudo";
 
@@ -129,7 +129,8 @@ fn sign_marks(
     Ok(Plan::on_purpose(view, signer.publication).unless_empty().ending_with(notes))
 }
 
-/// Returns those of the `marked` machines that the rollout `known` would skip for an operator, and not for a proposer.
+/// Returns the `marked` machines that the rollout `known` must still wait for if a proposer marks them.
+/// If an operator marks them, the rollout skips them.
 fn awaited<'a>(known: &'a RolloutStatus, marked: &[&str], kind: Option<Kind>) -> Vec<&'a str> {
     let is_awaited = |machine: &&RolloutMachine| {
         marks::is_excused(known, machine, kind)

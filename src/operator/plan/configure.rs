@@ -1,4 +1,6 @@
-//! The heads of `config set`: the settings, the builds of pinned versions, and the memberships by the list.
+//! Signs the heads of `config set`: the settings, the builds of pinned versions, and the memberships of listed machines.
+//!
+//! "The list" means `admit = "listed"`: listed machines are members, with keys that derive from a secret in the configuration.
 
 use std::collections::{BTreeSet, HashMap, HashSet};
 use std::sync::Arc;
@@ -34,7 +36,7 @@ pub(super) struct Request<'a> {
     pub(super) settles: bool,
     /// The harms that the operator has allowed.
     pub(super) allowed: &'a [Harm],
-    /// What follows from its new names and its new hardware.
+    /// The changes of marks and rollouts that follow from renamed machines and groups, and from replaced hardware.
     pub(super) succession: &'a Succession,
 }
 
@@ -181,7 +183,7 @@ pub(super) fn repair_list(view: &View<'_>, signer: &mut Signer<'_>) -> anyhow::R
     Ok(())
 }
 
-/// Returns the secret that the list has, or had until empty files dropped it.
+/// Returns the list's secret: the active one, or the one from before an empty configuration dropped it.
 ///
 /// A configuration that lists machines and does not admit them ends the secret. That is how an operator replaces all keys.
 fn lasting_secret(view: &View<'_>) -> anyhow::Result<Option<Secret>> {
@@ -208,7 +210,7 @@ fn list_changes(
     for head in list::changes(heads, next, secret)? {
         let mut draft = Draft::from(head.clone());
         match head.membership() {
-            // The withdrawal remembers the key, so that the right files can bring it back.
+            // The withdrawal records the key's generation, so that listing the machine again can restore the same key.
             Some((_, None)) => draft.number = heads.get(&head.name).map_or(0, list::key_generation),
             Some((member, Some(_))) => {
                 let earlier = secret.and_then(|secret| secret.restored(heads, member));

@@ -1,4 +1,7 @@
-//! Compares the cold start before and after a change, and refuses what cannot be right.
+//! Finds what a change makes worse for machines, and refuses the harms that the operator has not allowed.
+//!
+//! It compares each machine's `Prospect` before and after the change: what the machine would get at a cold start, and
+//! which obstacles would stop its boot.
 
 use std::collections::{BTreeMap, BTreeSet, HashSet};
 use std::fmt;
@@ -40,9 +43,9 @@ pub enum Regression {
     /// The machine is offline, and its name gets other hardware.
     /// This is reported only if the fabric or a group loses most of its machines.
     Replaced,
-    /// The machine runs, and the list gets another UUID for it. Nodes do not know which one is right.
+    /// The machine runs, and the change lists it with another UUID. Nodes do not know which UUID is right.
     OtherUuid,
-    /// The machine stays listed, and loses the membership that it has by the list.
+    /// The machine stays listed, but loses its membership from `admit = "listed"`.
     Disconnected,
     /// The machine would meet this obstacle after a power failure.
     Obstacle(Obstacle),
@@ -225,7 +228,8 @@ fn added(known: &[Machine], after: &Choices<'_>) -> Vec<Machine> {
     machines
 }
 
-/// Returns the machines of `view`. If none is in service, the mark `off` means a shutdown, and excuses no machine.
+/// Returns the machines of `view`, without their marks `off` if no machine is in service.
+/// The whole cluster is then shut down, and its machines are expected to boot again.
 fn expected(view: &View<'_>, before: &Choices<'_>) -> Vec<Machine> {
     let mut machines = view.machines.clone();
     // Nobody expects an unlisted machine back.
@@ -427,7 +431,7 @@ fn rebooting<'a>(view: &View<'_>, choices: &'a Choices<'_>) -> BTreeMap<rollout:
     rebooting
 }
 
-/// Returns what would stop a machine that is among those `rebooting`.
+/// Returns the obstacle that would stop the reboot of `machine`, if it still has a turn in `rebooting`.
 fn stopped_reboot(
     machine: &Machine,
     prospect: &Prospect<'_>,
@@ -452,7 +456,7 @@ fn removed(before: &Choices<'_>, after: &Choices<'_>) -> BTreeSet<ObjectId> {
     builds::releases(&before.heads).filter(|id| !remaining.contains(id)).collect()
 }
 
-/// Returns the groups whose way back is among the `removed` releases, each with that version.
+/// Returns the groups whose rollback version is among the `removed` releases, each with that version.
 fn ways_back(
     view: &View<'_>,
     before: &Choices<'_>,

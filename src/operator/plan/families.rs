@@ -127,6 +127,7 @@ impl Obstacle {
     }
 }
 
+/// Returns why the configuration `next` would cut `node` off; `None` if the node keeps an address.
 fn obstacle(node: &Node, next: &Configuration) -> Option<Obstacle> {
     // The node of `restore --peer` may announce no address.
     let number = node.address.filter(|number| !number.is_unspecified())?;

@@ -119,7 +119,7 @@ fn withdraw_rollouts(
     }
     let mut withdrawn = view.rollouts.clone();
     withdrawn.retain(|known| known.rollout.moved_image() == Some(&new.name));
-    // A rollout to this version goes on at its pace, and keeps its way back. A trial of `upgrade` changes no version.
+    // A rollout to this version continues at its pace, and can still be rolled back. A trial of `upgrade` changes no version.
     withdrawn.retain(|known| for_all || known.rollout.to != new.version && !known.rollout.is_program_trial());
     // The oldest goes first. Otherwise it would apply again on a node that has received only a part of the change.
     withdrawn.sort_by_key(|known| known.rollout.number);

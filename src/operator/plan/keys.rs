@@ -59,7 +59,7 @@ pub struct RevokedKey {
     pub key: Key,
     /// The names of its heads that stay in force.
     pub kept: Vec<String>,
-    /// What must end or change with it.
+    /// The memberships to withdraw and the secrets to change because of the revocation.
     pub exposure: Exposure,
     /// The machines that wait for one of its one-time boots, by their images.
     pub orders: BTreeMap<String, Vec<String>>,
@@ -156,7 +156,8 @@ pub(super) fn expel(planner: &Planner<'_>, root: &RootKey, members: &[String]) -
     Ok((plan, Outcome::Plain))
 }
 
-/// Signs the exact names of the builds of `key` that are in conflict. A pin or a rollout that stays may mean them.
+/// Keeps the builds of `key` that have lost a conflict, by signing them under unambiguous names.
+/// A pin or a rollout that stays in force may refer to them.
 fn lost_builds(planner: &mut Planner<'_>, root: &RootKey, key: OperatorId) -> anyhow::Result<Vec<Vec<u8>>> {
     let view = planner.view;
     let operator = root.as_operator()?;

@@ -1,4 +1,4 @@
-//! Accepts unlisted machines, and withdraws that. [`config::known`] says which machines are known.
+//! Accepts unlisted machines by MAC address, and withdraws acceptances. [`config::known`] says which machines are known.
 
 use std::collections::{BTreeSet, HashSet};
 use std::sync::Arc;
@@ -82,7 +82,7 @@ impl Acceptance {
     }
 }
 
-/// Accepts the unlisted machines that are running, if what `signer` has signed gives them something that needs that.
+/// Accepts the running unlisted machines, if `signer` has signed something that only known ones get.
 ///
 /// `next` is the new configuration, if there is one. The caller must print the [note](Acceptance::note), and ask a question.
 /// A machine that the change drops from the configuration, or whose acceptance was withdrawn, is not accepted.
@@ -190,7 +190,7 @@ fn seen<'a>(view: &'a View<'_>, typed: &str) -> Option<&'a Machine> {
         .max_by_key(|machine| machine.is_online)
 }
 
-/// Takes the unknown machines out of those that wait, and names them.
+/// Removes the unknown machines from `members.waiting`, and adds a note for each.
 ///
 /// They stay if the configuration lists no machine and has no secret, as for the first machines of a fabric.
 pub(super) fn skip_unknown(planner: &mut Planner<'_>, members: &mut Members) {
@@ -224,7 +224,7 @@ fn was_admitted_or_known(view: &View<'_>, configuration: &Configuration, waiting
 
 /// Accepts the unlisted machines among those that `member admit` has `chosen`.
 ///
-/// Machines that the operator has not named are accepted only if that gives them nothing that harms.
+/// Machines that the operator has not named are accepted only if the fabric withholds nothing from unknown machines.
 pub(super) fn accept_admitted(
     view: &View<'_>,
     signer: &mut Signer<'_>,

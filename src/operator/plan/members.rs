@@ -1,4 +1,6 @@
 //! The plans that change the members of a fabric.
+//!
+//! "The list" means admission by `admit = "listed"`, which gives a listed machine a key and the membership `NAME.listed`.
 
 use std::collections::{BTreeMap, BTreeSet, HashSet};
 
@@ -149,7 +151,7 @@ pub(super) fn admit(
     Ok((plan, Outcome::Admitted(Box::new(admitted))))
 }
 
-/// Gives each name to its node. The list admits a revoked machine again too, with a new key.
+/// Signs the membership of each `chosen` node. A revoked machine of the list also gets a new key from the list.
 fn sign_admissions(
     view: &View<'_>,
     mut signer: Signer<'_>,
@@ -218,7 +220,7 @@ fn waiting_name(view: &View<'_>, typed: &str, members: &Members) -> anyhow::Resu
     }
 }
 
-/// Takes the revoked machines out of those that wait, and names them.
+/// Removes the revoked machines from `members.waiting`, and adds a note for each.
 fn skip_revoked(planner: &mut Planner<'_>, members: &mut Members) {
     members.waiting.retain(|WaitingStatus { name, node, .. }| {
         let Some(why) = members.revoked.get(node) else { return true };

@@ -71,7 +71,7 @@ pub(super) fn check(view: &View<'_>, plan: &Plan, outcome: &Outcome) -> anyhow::
         _ => None,
     };
     if let Some(configured) = configured {
-        // The files are the active ones.
+        // The files equal the active configuration, so the command changes nothing.
         if configured.replaced.is_none() {
             return Ok(());
         }
@@ -99,7 +99,7 @@ pub(super) fn check_vouchers(view: &View<'_>, plan: &Plan) -> anyhow::Result<()>
         return Ok(());
     };
     let Some(old) = older_than(VOUCHER_EDITION, view, Some(after)) else { return Ok(()) };
-    // An operator must be able to correct such a state.
+    // If the fabric was in this state before the plan, allow the plan: an operator must be able to correct the state.
     let was_so = view.fabric.heads.admission_id().is_some()
         && older_than(VOUCHER_EDITION, view, view.choices().ok()).is_some();
     ensure!(

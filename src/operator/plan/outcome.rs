@@ -19,7 +19,7 @@ use crate::plan::simple::{Dhcp, KeptChange};
 use crate::plan::upgrade::Upgrading;
 use crate::versions::Version;
 
-/// The particulars of a plan.
+/// The details of a plan, by the kind of request.
 #[derive(Debug)]
 #[expect(missing_docs, reason = "each variant belongs to the request with the like name")]
 pub enum Outcome {

@@ -1,4 +1,4 @@
-//! Refuses a version that would give the data on machines' disks to another user.
+//! Refuses a version whose user or group ids would change the owner of "kept data", which survives reboots on a local disk.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -55,7 +55,7 @@ pub(super) fn refuse(planner: &mut Planner<'_>, plan: &Plan) -> anyhow::Result<(
     Ok(())
 }
 
-/// Only warns of that: a configuration may give a version to machines that have no data yet.
+/// Warns if `plan` gives kept data other owners. A configuration may give a version to machines that have no data yet.
 pub(super) fn warn(planner: &mut Planner<'_>, plan: &Plan) {
     match shifts(planner, plan) {
         Ok(shifts) => planner.note_all(shifts.into_iter().map(|shift| Note::OwnerChange(Box::new(shift)))),
@@ -63,6 +63,7 @@ pub(super) fn warn(planner: &mut Planner<'_>, plan: &Plan) {
     }
 }
 
+/// Returns the kept paths whose owners have other ids in the versions that `plan` gives to machines.
 fn shifts(planner: &mut Planner<'_>, plan: &Plan) -> anyhow::Result<Vec<OwnerChange>> {
     let view = planner.view;
     let mut shifts = Vec::new();

@@ -59,7 +59,7 @@ pub(super) struct Participants<'a> {
     /// The machines that would follow the rollout, but have a one-time boot pending.
     pub(super) ordered: BTreeSet<rollout::Mac>,
     left_out: BTreeMap<Absence, Vec<&'a Machine>>,
-    /// The versions of the image by their releases. Two builds may call themselves the same.
+    /// The version names of the image, by release id. Two builds may report the same version name.
     versions: HashMap<ObjectId, String>,
 }
 
@@ -194,7 +194,8 @@ impl<'a> Participants<'a> {
             .collect()
     }
 
-    /// Says which machines take no turn, and what they boot. Without a rollout, which machines none could list.
+    /// Returns notes on which machines take no turn, and what they boot.
+    /// Without a `rollout`, the notes name the machines that any rollout would leave out.
     pub(super) fn notes(&self, rollout: Option<&Rollout>) -> Vec<Note> {
         let absent = self.absent(rollout);
         let mut notes = Vec::new();

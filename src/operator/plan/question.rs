@@ -109,7 +109,7 @@ impl Question {
         }
     }
 
-    /// Returns what precedes it only if it is asked.
+    /// Returns the line that is printed before the question, but only if a person is asked.
     #[must_use]
     pub fn context(&self) -> Option<String> {
         match self {

@@ -27,7 +27,7 @@ use crate::request::ReplaceMachine;
 use crate::rollouts::Choices;
 use crate::view::View;
 
-/// The particulars of `config replace`.
+/// The details of a planned `config replace`.
 #[derive(Debug)]
 pub struct Replacement {
     /// The configuration with the new hardware.
@@ -150,7 +150,8 @@ fn moved_memberships(heads: &Heads, machine: &str, old_macs: &[Mac], running: Op
     changes
 }
 
-/// Gives `machine` a new key of the list in place of a revoked one. Returns whether the list of `next` admits it.
+/// Gives `machine` a new key for `admit = "listed"` in place of a revoked one.
+/// Returns whether `next` admits the machine that way.
 fn renew_listing(
     view: &View<'_>,
     next: &Configuration,

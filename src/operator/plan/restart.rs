@@ -10,7 +10,8 @@ use rollout::{RestartBy, Rollout};
 
 use crate::plan::rollouts::Note;
 
-/// Lets the machines of `rollout`, which have these `names`, reboot in one way. Names those that have asked for another.
+/// Sets one reboot method for all machines of `rollout`, which have these `names`.
+/// `typed` is the value of `--restart`. Returns notes on the machines that are configured for another method.
 pub(super) fn choose(
     rollout: &mut Rollout,
     typed: Option<Restart>,
@@ -31,7 +32,7 @@ pub(super) fn choose(
                 "a rollout has one way to reboot, and only {} have `restart = \"external\"`: choose it with --restart",
                 fold(some.iter().copied())
             ),
-            // Every machine survives that.
+            // The methods differ, and a reboot through the firmware works on every machine.
             None => Restart::Firmware,
         },
     };

@@ -64,6 +64,7 @@ pub(super) fn after_build(planner: &Planner<'_>) -> Decided {
     Ok((plan.ending_with(retired.names().map(images::Note::Retired)), Outcome::Plain))
 }
 
+/// Removes unneeded versions beyond the retention `rules`, and finished rollouts of deleted groups.
 fn remove(view: &View<'_>, mut signer: Signer<'_>, rules: &Heads) -> anyhow::Result<(Plan, Retired)> {
     let fabric = view.fabric;
     let choices = view.choices()?;

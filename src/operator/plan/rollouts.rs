@@ -1,4 +1,7 @@
 //! The plans of the commands that change a rollout. `rollout::operator` makes the rollouts themselves.
+//!
+//! A "way back" is the rollback of a rollout, and is itself a rollout. A scope is what a rollout applies to: the version of a
+//! group, a reboot, or the waves of a configuration. Each scope has at most one rollout.
 
 mod note;
 pub(super) mod start;
@@ -53,12 +56,12 @@ pub enum Step {
     TakenBack {
         /// If the command waits for the rollout and finishes it: the harms that the operator has allowed.
         finishes_with: Option<Vec<Harm>>,
-        /// Whether that concerns all machines of the group that have the image.
+        /// Whether all machines of the group that have the image will boot the target of the rollback.
         is_of_all: bool,
     },
     /// The rollout is finished.
     Finished {
-        /// Whether that concerns all machines of the group that have the image.
+        /// Whether all machines of the group that have the image will boot the rollout's target.
         is_of_all: bool,
     },
 }
@@ -69,8 +72,8 @@ pub fn is_unfinished(known: &RolloutStatus) -> bool {
     known.rollout.action != Action::Finished && !known.is_over()
 }
 
-/// Refuses `machines` that the unfinished rollout of another scope than `own` has. A machine reports its step in only one
-/// rollout, so a second one would erase the proof that it is healthy.
+/// Refuses `machines` that belong to an unfinished rollout of another scope than `own`.
+/// A machine reports its step in only one rollout, so a second one would erase the proof that it is healthy.
 pub(super) fn refuse_busy(view: &View<'_>, machines: &[&Machine], own: &Scope) -> anyhow::Result<()> {
     let chooser = view.choices()?.chooser();
     for known in view.rollouts.iter().filter(|known| known.scope != *own && is_unfinished(known)) {
@@ -370,7 +373,7 @@ fn sign_finished(
     Ok((plan, rollout))
 }
 
-/// Returns `known` without the skipped hardware that is no machine of the fabric any more.
+/// Returns `known` without the skipped machines whose MAC addresses have left the fabric.
 fn without_replaced(view: &View<'_>, known: &RolloutStatus) -> RolloutStatus {
     let mut known = known.clone();
     if view.cluster_view == ClusterView::Current {
@@ -383,7 +386,8 @@ fn without_replaced(view: &View<'_>, known: &RolloutStatus) -> RolloutStatus {
     known
 }
 
-/// Returns `known` without the marked and the replaced machines that have not become healthy. Nobody expects that of them.
+/// Returns `known` without the marked and the replaced machines that have not become healthy.
+/// The rollout does not need those machines to become healthy.
 pub(crate) fn without_excused(view: &View<'_>, known: &RolloutStatus) -> RolloutStatus {
     let excused: HashSet<String> = view
         .machines

@@ -1,7 +1,8 @@
 //! Gives the machines of a new rollout their rules and limits: from the options, the configuration and a policy.
 //!
-//! A person's option overrides the configuration. A proposer's cannot loosen it, and a policy's commands are for the
-//! machines to which the configuration gives none.
+//! A machine's rules are its drain, health and resume commands and its soak time. A limit is the `max-down` of a group.
+//! An operator's option overrides the configuration. A proposer's option cannot loosen the configuration, and a policy's
+//! commands apply only to the machines for which the configuration sets none.
 
 use std::collections::{BTreeMap, BTreeSet, HashSet};
 
@@ -49,9 +50,10 @@ pub(crate) fn names_by_mac<'a>(view: &'a View<'_>) -> BTreeMap<Mac, &'a str> {
     view.machines.iter().filter_map(|machine| Some((machine.mac?.0, machine.name.as_str()))).collect()
 }
 
-/// Gives `rollout` its rules and limits, and returns the rules for people.
+/// Sets the rules and limits of `rollout`, and returns the rules for display.
 ///
-/// `later` are the machines that may join it, or its way back. It must have its machines, and know the undisturbed ones.
+/// `later` are the machines that may still join the rollout or its rollback.
+/// The caller must have set `rollout.machines` and `rollout.undisturbed`.
 ///
 /// # Errors
 /// If another rollout may have a machine of a limited group down.
@@ -76,7 +78,7 @@ pub(super) fn apply(
     for mac in listed.union(later) {
         let (mut commands, soak) = choose(configuration, names.get(mac).copied(), typed, policy);
         let is_undisturbed = rollout.undisturbed.contains(mac);
-        // A handover drains only nodes of 0.6.0, and no configuration beside those has rules.
+        // A handover drains only nodes of 0.6.0, and while such nodes run, the configuration has no rules.
         if is_undisturbed || rollout.hands_over() && typed.commands.drain.is_empty() {
             commands.drain.clear();
             commands.resume.clear();
@@ -200,7 +202,8 @@ impl Limits {
     }
 }
 
-/// Returns a bound on how many `machines` the `limits` let go down together: the sum of strict ones that cover them all.
+/// Returns an upper bound on how many `machines` the `limits` allow to be down at once.
+/// The bound is a sum of limits, picked strictest first until they cover all machines.
 fn most_down(limits: &[Limit], machines: &[Mac]) -> u32 {
     let mut left: BTreeSet<&Mac> = machines.iter().collect();
     let mut total = 0;
@@ -219,7 +222,8 @@ fn most_down(limits: &[Limit], machines: &[Mac]) -> u32 {
     }
 }
 
-/// Refuses a `rollout` beside another one that has other machines of a limited group. Each counts only its own.
+/// Refuses `rollout` if another rollout may take down other machines of a group with a `max-down`.
+/// Each rollout counts only its own machines, so together they could exceed the limit.
 fn refuse_shared_limits(view: &View<'_>, rollout: &Rollout) -> anyhow::Result<()> {
     let names = names_by_mac(view);
     let listed: BTreeSet<&str> = rollout.machines.iter().filter_map(|mac| names.get(mac).copied()).collect();

@@ -103,7 +103,7 @@ pub struct Changes {
     pub is_encrypted_again: bool,
 }
 
-/// The particulars of `config set` and `config undo`.
+/// The details of a planned `config set` or `config undo`.
 #[derive(Debug)]
 pub struct Configured {
     /// The operator's file or directory, if the files are from there.
@@ -114,9 +114,9 @@ pub struct Configured {
     pub id: ObjectId,
     /// The settings with the id `id`.
     pub settings: Settings,
-    /// What they replace; `None` if they are the active ones.
+    /// What the new settings replace; `None` if the files are the active ones already.
     pub replaced: Option<Replaced>,
-    /// The waves that bring them, or that take others back.
+    /// The waves that roll out the files, or that roll back pending waves.
     pub waves: Option<InWaves>,
     /// The configuration that `config undo` returns to.
     pub restored: Option<Restored>,
@@ -176,7 +176,7 @@ struct Options {
     waves: Option<request::Waves>,
 }
 
-/// Puts each error in the files that have this `name` on a line of its own.
+/// Formats a configuration's errors as one line each, under the heading "`name` has errors".
 #[must_use]
 pub fn listed_as(name: &str, error: anyhow::Error) -> anyhow::Error {
     match error.downcast::<Problems>() {
@@ -264,7 +264,8 @@ fn with_secrets(
     Ok(folder)
 }
 
-/// Warns of the faults of valid files, and plans them.
+/// Returns the plan that makes the `reviewed` files active, and warns of their faults.
+/// A fault here is an entry that machines could not apply.
 fn apply(
     planner: &mut Planner<'_>,
     options: &Options,
@@ -283,7 +284,7 @@ fn apply(
     let refused = match options.origin {
         // A policy signs without a person who reads warnings, and the proposer lacks the images for `config check`.
         _ if planner.author.policy().is_some() => faults.clone(),
-        // A way back must not depend on checks that are newer than its files.
+        // `config undo` must not fail because of checks that are newer than the files that it restores.
         Origin::Log(..) => Vec::new(),
         Origin::Disk(..) | Origin::Proposal => errors,
     };

@@ -1,4 +1,4 @@
-//! The plans of `conflict keep` and `dhcp`, which sign a few heads as they are typed.
+//! The plans of `conflict keep`, `dhcp stop` and `dhcp resume`, which each sign only a few heads.
 
 use anyhow::{Context, bail, ensure};
 use config::configuration::Authority;
@@ -10,7 +10,7 @@ use crate::conflicts;
 use crate::plan::{Decided, Harm, Outcome, Plan, Planner, configure, families};
 use crate::view::Addressing;
 
-/// The error if a command cannot watch its effect.
+/// The error if no local node runs, through which a command could observe its effect.
 pub const NO_WITNESS: &str = "no node of this fabric runs on this computer: run `bootfabric up`, with `--dhcp off` unless it is to boot machines, or name its directory with --state";
 /// The error if neither this node nor another one boots machines.
 pub const NO_RESPONDER: &str =

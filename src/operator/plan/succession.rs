@@ -27,7 +27,7 @@ use crate::publish::{Draft, Intent, Signer};
 use crate::rollouts::{self, Choices, borrowed};
 use crate::view::{ClusterView, View};
 
-/// A note about machines, without their names.
+/// What happens to a machine's mark, one-time boot or turn (its "fate"). `Note` adds the machines' names.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Display)]
 #[expect(missing_docs, reason = "the text of each fate describes it")]
 pub enum NoteKind {
@@ -167,7 +167,8 @@ impl Succession {
 
     /// Cancels the one-time boots of names that change their hardware.
     ///
-    /// They do not move. The machine may boot while the command asks, and a moved one would run an installer twice.
+    /// A one-time boot does not move to the new name. The machine may boot while the command waits for confirmation, and
+    /// would then run an installer twice.
     fn cancel_boots(&mut self, view: &View<'_>, lineage: &Lineage<'_>) {
         let signed = once::signed(&view.fabric.heads, view.moment.seconds);
         for former in lineage.machines.keys().chain(&lineage.replaced) {
@@ -298,7 +299,7 @@ impl Succession {
     }
 }
 
-/// Whether it is known which machines have booted since they got a mark or a one-time boot.
+/// Whether this computer knows which machines have booted since they got a mark or a one-time boot.
 fn knows_boots(view: &View<'_>) -> bool {
     matches!(view.cluster_view, ClusterView::Current | ClusterView::NoMachines)
 }

@@ -1,7 +1,9 @@
 //! The plan of `upgrade`: each request signs the next step, so the command can end at any moment and run again.
 //!
-//! 1. The new builds become [twins](model::builds::Twin) of their versions, which no decision names.
-//! 2. Trials reboot one machine of each architecture into them, and the machines whose nodes cannot hand over.
+//! `upgrade` builds each version again with a new `bootfabric` program in its first stage. The steps are:
+//!
+//! 1. Each new build becomes a [twin](model::builds::Twin) of its version: a second, hidden build that no decision names.
+//! 2. Trial rollouts reboot one machine of each architecture into the twins, and the machines whose nodes cannot hand over.
 //! 3. One change switches the versions to the new builds, and starts the handover of all other nodes.
 //!
 //! `docs/internals/upgrade.md` has the reasons.
@@ -93,7 +95,7 @@ pub(super) fn upgrade(planner: &mut Planner<'_>, request: &Upgrade) -> Decided {
     let switches = switch::to_new_builds(&mut signer, &request.builds)?;
     let fleet = Fleet::of(view, &switches, &request.without_further_turn);
     let under_way = view.rollouts.iter().find(|known| is_under_way(known));
-    // The machine of a trial may be in its reboot. The next request judges it.
+    // The machine of a trial may be rebooting, so leave the checks to the next request.
     let is_in_trial = under_way.is_some_and(|known| known.rollout.is_program_trial());
     let mut trials = Vec::new();
     if !is_in_trial && (!switches.is_empty() || !fleet.outdated.is_empty()) {
@@ -174,7 +176,8 @@ fn finish(view: &View<'_>, mut signer: Signer<'_>, drafts: Drafts, allowed: &[Ha
     Ok(plan)
 }
 
-/// Whether `known` is a rollout of an upgrade that the command waits for. It replaces one in which a machine has failed.
+/// Whether `known` is a rollout of an upgrade that the command must wait for.
+/// The command replaces a rollout in which a machine has failed, instead of waiting.
 fn is_under_way(known: &RolloutStatus) -> bool {
     if !known.rollout.is_program_trial() && !known.rollout.is_program_handover() {
         return false;

@@ -60,7 +60,8 @@ pub(super) fn machines<'a>(
     Ok(machines)
 }
 
-/// Plans the waves of the settings that `configured` would make active. Beside them it only accepts machines.
+/// Plans the waves of the settings that `configured` would make active.
+/// Of the heads in `configured`, this plan signs only those that accept unlisted machines.
 ///
 /// # Errors
 /// If another rollout has one of the machines, or one of them could not reboot and that is not `allowed`.

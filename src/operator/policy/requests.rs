@@ -13,7 +13,7 @@ fn refuse_harms(allowed: &[Harm]) -> anyhow::Result<()> {
 }
 
 impl Policy {
-    /// Refuses a `request` that it can never allow. `command` is its name.
+    /// Refuses a `request` that the policy can never allow. `command` is the name of the request's command.
     ///
     /// The patterns name every field, so a new option does not compile until it is judged here.
     ///
@@ -102,7 +102,7 @@ impl Policy {
         Ok(())
     }
 
-    /// Gives `request` the policy's canaries, unless it names some. A configuration goes in waves.
+    /// Sets the policy's number of canaries in `request`, unless it has one. Forces `config set` to use waves.
     pub(crate) fn complete(&self, request: &mut Request) {
         let pace = match request {
             Request::SetConfig(set) => &mut set.waves.get_or_insert_with(Waves::default).pace,

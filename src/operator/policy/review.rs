@@ -21,9 +21,9 @@ pub struct Review {
     pub machines: String,
     /// The secrets of the configuration that it opens.
     pub secrets: Vec<String>,
-    /// What cannot be meant.
+    /// The entries of the policy that must be mistakes, such as a group that does not exist.
     pub errors: Vec<String>,
-    /// What may be meant for later.
+    /// The entries that match nothing yet, but may do so later.
     pub notes: Vec<String>,
 }
 

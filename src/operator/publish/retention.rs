@@ -1,7 +1,7 @@
 //! Decides how many versions a fabric keeps.
 //!
-//! The head `keep` has the number for all images in its note, and `keep/IMAGE` that for one. Only operators' computers
-//! read them: machines see ordinary removals.
+//! The note of the head `keep` holds the count for all images, and that of `keep/IMAGE` the count for one image.
+//! Only operators' computers read these heads: machines see ordinary removals.
 
 use std::fmt;
 use std::num::NonZeroU16;

@@ -36,8 +36,8 @@ pub fn booted<'a>(
 
 /// Returns the release to start with; `None` if the store has no signed one.
 ///
-/// A node boots machines only when it has the boot blobs of that release. So those that have them come first, and
-/// among them one that machines boot.
+/// A node boots machines only when it has the boot blobs of that release. So this prefers a release whose boot blobs are
+/// complete in the store, and among those a release that machines boot.
 pub(super) fn first_release(fabric: &Fabric) -> Option<ObjectId> {
     let mut candidates = Vec::new();
     if let Ok(choices) = fabric.choices() {
@@ -65,7 +65,7 @@ pub(super) fn first_release(fabric: &Fabric) -> Option<ObjectId> {
 pub fn update_first_release(fabric: &Fabric) -> anyhow::Result<()> {
     let stored = fabric.store.head(RELEASE_HEAD)?;
     let Some(first) = first_release(fabric).filter(|id| Some(*id) != stored) else { return Ok(()) };
-    // Nothing else may keep the earlier one, and only a removal deletes a version from an operator's computer.
+    // This store head may be all that protects the earlier release. Only a removal may delete it from an operator's computer.
     if let Some(earlier) = stored.filter(|id| fabric.store.object(id).is_some()) {
         protect_release(&fabric.store, earlier)?;
     }

@@ -1,7 +1,7 @@
 //! Who signed settings, and when.
 //!
-//! Signed settings have no room for a time that older programs would skip. So the signer adds a head `log/SLOT/KEY`
-//! that names them, and heads carry a time. The slots are reused, as many as a store keeps settings.
+//! The format of signed settings cannot gain a timestamp that older programs would ignore. Heads do carry one, so the signer
+//! adds a head `log/SLOT/KEY` that names the settings. `SLOT` is the generation modulo the number of settings that a store keeps.
 
 use std::fmt;
 use std::time::SystemTime;

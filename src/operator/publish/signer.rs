@@ -1,4 +1,7 @@
-//! The one place where an operator's heads are signed. Each says which decisions it replaces.
+//! The one place where an operator's heads are signed.
+//!
+//! Each head carries a `Basis`, which records the earlier decisions about its name that the signer knew and replaces.
+//! A head "loses" when another head of the same name outranks it.
 
 use fabric::heads::KnownHead;
 use fabric::id::{Hash, NodeId, ObjectId};
@@ -15,8 +18,8 @@ use crate::subject::subject;
 /// A head that [leaps](leap) outranks this many others.
 pub(crate) const LEAP: u64 = 256;
 
-/// Returns the next multiple of [`LEAP`] from `generation` on. Nodes of all releases prefer a head with that generation
-/// to the heads that somebody has signed meanwhile, each with the next generation.
+/// Rounds `generation` up to a multiple of [`LEAP`].
+/// Nodes of all releases prefer such a head to concurrent heads that have each raised the generation only by one.
 pub(crate) fn leap(generation: u64) -> u64 {
     generation.div_ceil(LEAP).saturating_mul(LEAP)
 }
@@ -208,7 +211,8 @@ impl<'a> Signer<'a> {
         Ok(all)
     }
 
-    /// Lets a version that machines will boot keep its name, if somebody else has removed it or built one with that name.
+    /// Re-signs the head `name` of a version that machines will boot, with a leap in its generation.
+    /// The version then keeps its name, even if somebody else has removed it or built one with that name.
     /// That protects nodes of earlier releases too, which know a build only by its name.
     ///
     /// # Errors
@@ -318,7 +322,7 @@ impl<'a> Signer<'a> {
     ) -> anyhow::Result<(ObjectId, Settings)> {
         let previous = self.fabric.settings_id()?;
         let mut settings = self.fabric.settings()?;
-        // Machines report only the generation, so no number may return.
+        // Machines report only the generation, so a generation must never be reused.
         settings.generation =
             settings.generation.max(self.fabric.highest_other_generation()).saturating_add(1);
         settings.previous = Some(previous);

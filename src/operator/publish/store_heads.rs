@@ -34,7 +34,7 @@ pub fn follow_heads(
     tidy(store, trust_root, heads, in_use)
 }
 
-/// Keeps the releases that `heads` name and those `in_use`. Its last step stores the heads.
+/// Protects the releases that `heads` name and those `in_use`, and then stores the heads.
 ///
 /// # Errors
 /// If the store cannot be written.
@@ -75,7 +75,7 @@ pub(super) fn tidy(
     clean(&fabric, protected_releases(store)?.into_iter().collect(), in_use)
 }
 
-/// Deletes those of the `releases` that the [`plan`] for a command gives up.
+/// Deletes those of the `releases` that no head names and that are not `in_use`, as [`plan`] decides.
 pub(super) fn clean(
     fabric: &Fabric,
     releases: BTreeSet<ObjectId>,

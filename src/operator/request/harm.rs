@@ -1,6 +1,6 @@
 //! The harms that `--allow` names.
 
-/// What cannot be right, unless a person says so.
+/// An unsafe effect of a change, which a command refuses unless `--allow` names it.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Harm {
     /// A machine in service could not boot again, although it stays listed. Or it would reboot into nothing.

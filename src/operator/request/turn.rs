@@ -25,7 +25,7 @@ fn usual_health() -> String {
     format!("[ ! -d /run/systemd/system ] || {}", booted::command())
 }
 
-/// Returns the `signed` health command with another part of the operator. The check of a built-in drain stays.
+/// Replaces the operator's part of the `signed` health command by `own`. The check of a built-in drain stays.
 pub(crate) fn with_own_health(signed: &str, own: &str) -> String {
     match signed.split_once(OWN_HEALTH).filter(|_| signed.starts_with(HEALTH_START)) {
         Some((of_drain, _)) if own.is_empty() => format!("{of_drain}{OWN_HEALTH}{}", usual_health()),
@@ -126,7 +126,8 @@ impl Commands {
         [("drain", &self.drain), ("health", &self.health), ("resume", &self.resume)]
     }
 
-    /// Replaces the name of a cluster in `drain` by its commands. The operator's health and resume commands still run.
+    /// Replaces the name of a built-in drain, such as `slurm`, by its shell commands.
+    /// The operator's health and resume commands still run.
     fn expanded(self, usual_health: &str) -> Self {
         let Some((name, script)) = BUILT_IN.iter().find(|(name, _)| *name == self.drain) else { return self };
         let code = script.lines().map(str::trim).filter(|line| !line.is_empty() && !line.starts_with('#'));

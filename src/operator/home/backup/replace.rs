@@ -1,4 +1,4 @@
-//! Decides whether a new backup may replace a file: only if nothing is lost with that.
+//! Decides whether a new backup may overwrite an existing file. That is allowed only if no data is lost.
 
 use std::path::Path;
 
@@ -60,7 +60,7 @@ impl Snapshot {
     }
 }
 
-/// Whether a file of an old backup's keys is needed to sign, and is not in the `new` one.
+/// Whether the file `name` of an old backup is needed to sign, and is missing from the `new` backup.
 fn loses_key(new: &Manifest, name: &str, content: &Hash) -> bool {
     // `key replace` gives the old key another name.
     if new.keys.values().any(|other| other == content) {

@@ -234,7 +234,8 @@ fn note_other_image(planner: &mut Planner<'_>, group: &str, rollout: &Rollout) -
     Ok(())
 }
 
-/// Says why the machines of `rollout` cannot reboot softly, as far as this computer has the versions. Each checks again.
+/// Says why the machines of `rollout` cannot do a soft reboot, if this computer has both versions.
+/// Each machine repeats the check itself.
 fn soft_reboot_obstacle(view: &View<'_>, rollout: &Rollout) -> Option<Note> {
     if !rollout.soft || rollout.action == Action::Finished {
         return None;

@@ -126,7 +126,7 @@ pub(in crate::plan) fn again(planner: &mut Planner<'_>) -> Decided {
     if !encryption.is_changed {
         return Ok((Plan::nothing(), Outcome::Plain));
     }
-    // A new configuration would end them.
+    // Signing a new configuration would end the pending waves.
     if let Some(waves) = view.fabric.pending_waves() {
         bail!("configuration {} goes in waves, which must end first", waves.to);
     }
@@ -265,7 +265,8 @@ impl<'a> Keys<'a> {
         self.fabric.heads.get(&Head::member(&name.to_ascii_lowercase()))?.head.membership()?.1
     }
 
-    /// Returns the key that an operator has admitted as `machine`. Keys from the list do not count: all members know them.
+    /// Returns the key that an operator has admitted as `machine`.
+    /// Keys from `admit = "listed"` do not count, because all members know them.
     fn of(&self, machine: &str) -> Option<Key> {
         self.by_node.get(&self.member(machine)?).copied()
     }

@@ -1,4 +1,4 @@
-//! What `config set` says about changes that others have made since the operator's files were copied.
+//! Finds the changes that `config set` would undo ("losses"), because they were made after the operator's files were copied.
 
 use std::collections::BTreeSet;
 use std::fmt;
@@ -78,7 +78,7 @@ pub struct Losses {
     name: String,
     /// The changes that the store still has.
     undone: Vec<Loss>,
-    /// Whether the files come from a configuration that is older than those, or is not in force.
+    /// Whether the files were copied from a configuration that is older than the stored ones, or is not in force.
     is_unrelated: bool,
     /// The operator who signed settings that the node is still fetching.
     pending: Option<String>,
@@ -88,7 +88,7 @@ pub struct Losses {
     repeated: Option<TakenBack>,
 }
 
-/// Waves that somebody has taken back before their configuration became active. So `config log` does not have that.
+/// Waves that were rolled back before their configuration became active, so `config log` does not list it.
 #[derive(Debug, Clone)]
 struct TakenBack {
     generation: u64,
@@ -139,7 +139,7 @@ impl TakenBack {
 }
 
 impl Losses {
-    /// Returns what `files` undo. `copied` names the settings whose configuration they were last.
+    /// Returns what `files` undo. `copied` is the id of the settings that they were last exported from or signed as.
     pub(super) fn find(
         planner: &Planner<'_>,
         name: String,
@@ -170,7 +170,7 @@ impl Losses {
         let proposer = planner.author.proposer();
         let mut note_key = |id: Option<ObjectId>, key: OperatorId, name: &str| {
             let is_own = match proposer {
-                // The approver's key signs for many.
+                // The approver's key signs for many proposers, so compare the proposer and not the key.
                 Some(proposer) => id.and_then(|id| log.proposer_of(id)).as_deref() == Some(proposer),
                 // A revoked key may be the one that this computer had before.
                 None => key == own || fabric.heads.is_revoked(key),

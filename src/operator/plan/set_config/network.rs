@@ -1,6 +1,6 @@
 //! What a configuration changes outside of the machines: the fabric's own subnet, the HTTP port, and the site's DHCP server.
 //!
-//! The own subnet is in the settings, where nodes of all releases read it.
+//! The fabric's own subnet is stored in the signed settings, where nodes of all releases read it.
 
 use anyhow::{Context, ensure};
 use config::configuration::{Authority, Configuration};

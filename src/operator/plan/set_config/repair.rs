@@ -20,8 +20,10 @@ pub(super) fn concerned<'a>(view: &'a View<'_>) -> impl Iterator<Item = &'a Mach
         .filter(|machine| machine.is_online && (machine.has_config_problem || machine.drift.is_some()))
 }
 
-/// Whether to sign the active files again. A repair restarts units on all its machines at once, so neither waves nor a
-/// policy make one. While waves are pending, the active files take those back.
+/// Whether to sign the active files again, as a repair.
+///
+/// A repair restarts units on all its machines at once, so it never happens with `--waves` or under a policy.
+/// While waves are pending, setting the active files rolls those waves back instead.
 pub(super) fn is_due(planner: &Planner<'_>, options: &Options) -> bool {
     concerned(planner.view).next().is_some()
         && !matches!(options.origin, Origin::Log(..))

@@ -73,7 +73,7 @@ pub(super) fn first_signed(planner: &Planner<'_>) -> Option<ObjectId> {
 
 /// Returns the settings before the last change.
 ///
-/// Fails if that change was an undo: of two operators who answer one outage, the second would bring it back.
+/// Fails if that change was an undo. If two operators react to one outage, the second would restore the bad configuration.
 fn previous(planner: &Planner<'_>) -> anyhow::Result<(ObjectId, Settings)> {
     let fabric = planner.view.fabric;
     losses::refuse_pending(fabric)?;
@@ -159,8 +159,8 @@ struct LastChange {
 
 /// Returns the last change of the configuration.
 ///
-/// The first image, a new reader of a secret and a repair of the members each make a generation too, and are no such
-/// change. `has_same_files` says whether settings with other signed bytes have the files of the active ones.
+/// The first image, a new reader of a secret and a repair of the members each make a generation too, but do not count as a
+/// change. `has_same_files` says whether settings with other signed bytes have the same files as the active settings.
 fn last_change(fabric: &Fabric, has_same_files: &dyn Fn(&Settings) -> bool) -> anyhow::Result<LastChange> {
     let active = fabric.settings()?;
     let mut later = active.clone();

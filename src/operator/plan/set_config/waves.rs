@@ -230,7 +230,7 @@ fn note_lost_commands(planner: &mut Planner<'_>, next: &Rollout) {
     }
 }
 
-/// Warns of what the reboot of a turn does not bring, and of what it brings besides the change.
+/// Warns of machines that need a reboot after the waves, or whose reboot would change their version.
 fn note_reboots(planner: &mut Planner<'_>, chosen: &[&Machine], [now, next]: [&Configuration; 2]) {
     let needs_active = |machine: &&Machine| {
         let name = machine.name.as_str();
@@ -286,7 +286,8 @@ pub(super) fn note_pending(
     Ok(())
 }
 
-/// Plans the active files again: the machines of pending waves return to them. Without such waves, nothing is signed.
+/// Plans `config set` with the active files, which rolls back pending waves.
+/// If no waves are pending, the plan signs nothing.
 pub(super) fn take_back(
     planner: &mut Planner<'_>,
     options: &Options,

@@ -13,7 +13,7 @@ pub(super) struct Lineage<'a> {
     pub(super) machines: BTreeMap<&'a str, &'a str>,
     /// The names that get other hardware.
     pub(super) replaced: BTreeSet<&'a str>,
-    /// The MAC addresses that are offline and no longer listed, each with the name that stays without it.
+    /// The offline MAC addresses that the new configuration drops while their machine stays, each with that machine's name.
     pub(super) retired: BTreeMap<rollout::Mac, &'a str>,
     /// The new names of groups, by their former ones. No two groups have the same.
     pub(super) groups: BTreeMap<&'a str, &'a str>,

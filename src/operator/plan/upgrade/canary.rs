@@ -1,7 +1,9 @@
-//! The trials of an upgrade: ordinary rollouts from a version to its twin, which nodes of 0.6.0 follow and serve too.
+//! Plans the trials of an upgrade: ordinary rollouts that reboot a few machines from a version into its twin.
+//! The twin is the same version, built with the new program. Nodes of 0.6.0 follow and serve such rollouts too.
 //!
-//! A rollout applies to a group, so a trial takes the place and the number of the rollout that gives its machines their
-//! version. No other machine then boots anything but the two builds. The group gets its own rollout back afterwards.
+//! A rollout applies to a group, so a trial replaces the rollout that gives its machines their version, and takes over
+//! that rollout's number (its precedence). No other machine then boots anything but the two builds.
+//! The group gets its own rollout back afterwards.
 
 use std::cmp::Reverse;
 use std::collections::{BTreeSet, HashMap, HashSet};
@@ -27,7 +29,7 @@ use crate::view::View;
 /// Stands for the group of the trial of a pinned machine. No group has such a name.
 const PINNED: &str = "@upgrade";
 
-/// Where the rollout of a trial stands among the others.
+/// The scope and the number (precedence) under which a trial's rollout is signed, and the version that it tries.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) struct RolloutSlot {
     pub(super) scope: Scope,
@@ -70,7 +72,7 @@ pub(super) fn plan<'a>(
         able.extend(place.map(|place| (place, *running)));
     }
     let named = named_canaries(view, request, &concerned, &able)?;
-    // A machine with many equals is the least likely to be a server that the others need.
+    // Prefer a machine that has the same groups as many others: it is the least likely to be a server that they need.
     let groups = |running: &Running<'_>| choices.configuration.groups_of(Some(&running.machine.name));
     let mut equals = HashMap::<_, usize>::new();
     for running in &fleet.running {

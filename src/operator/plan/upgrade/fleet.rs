@@ -1,4 +1,6 @@
 //! Sorts the running machines by what an upgrade does to them.
+//!
+//! A `Switch` replaces the build of one version. A trial is a rollout that reboots a few machines into the new build first.
 
 use std::collections::{BTreeMap, BTreeSet, HashMap, HashSet};
 
@@ -35,7 +37,7 @@ pub(super) struct Fleet<'a> {
     pub(super) running: Vec<Running<'a>>,
     /// The running machines that need a turn, and get one.
     pub(super) outdated: Vec<Running<'a>>,
-    /// The machines that need a turn, and that the command has passed.
+    /// The machines that need a turn, but get no further one from this command.
     behind: Vec<&'a Machine>,
     /// The machines that cannot take a turn, by reason.
     left_out: BTreeMap<&'static str, Vec<&'a Machine>>,
@@ -175,7 +177,7 @@ fn with_older_nodes(view: &View<'_>, edition: u32) -> BTreeSet<rollout::Mac> {
 
 /// Returns the machines that may have an old node and a root on their disk, and their versions.
 ///
-/// Such a node takes each new build for a new system. No node reports whether it has a root on a disk.
+/// Such a node treats each new build as a new system, and replaces that root. No node reports whether it has a root on a disk.
 pub(super) fn with_roots_at_stake(
     view: &View<'_>,
     switches: &[Switch],

@@ -122,7 +122,8 @@ fn add(
     fleet: &Fleet<'_>,
     drafts: &mut Drafts,
 ) -> anyhow::Result<()> {
-    // A node that has the rollout before the head of its version must not take its present build for the target.
+    // Name the target builds. A node may receive the rollout before the head of its version, and must not mistake its
+    // present build for the target.
     let mut builds = BTreeSet::new();
     for Running { machine, arch, target, .. } in fleet.outdated.iter().copied() {
         if let Some((system, target)) = machine.system.as_ref().zip(target) {

@@ -1,4 +1,7 @@
 //! Drafts the heads that switch a version to another build, and that point each reference to the old build at the new one.
+//!
+//! A twin is a hidden second build of a version that differs only in its program: the new build before the switch, and the
+//! old build after it. A draft is a head that is not signed yet.
 
 use std::collections::{BTreeMap, HashMap};
 
@@ -64,7 +67,7 @@ impl Drafts {
         }
     }
 
-    /// Adds the next rollout of `group`. Its versions keep the builds that the group's head names.
+    /// Adds the next rollout of `scope`. Its versions keep the builds that the scope's head names.
     pub(super) fn rollout(
         &mut self,
         signer: &mut Signer<'_>,
@@ -80,7 +83,8 @@ impl Drafts {
     }
 }
 
-/// Signs the releases of the new `builds`, unless an earlier step has. Leaves out those that have their names already.
+/// Returns a `Switch` for each of the new `builds`, except where the version has that build already.
+/// Signs each build's release, unless an earlier step has done so.
 pub(super) fn to_new_builds(signer: &mut Signer<'_>, builds: &[NewBuild]) -> anyhow::Result<Vec<Switch>> {
     let fabric = signer.fabric;
     let twins: BTreeMap<(String, bool), ObjectId> = builds::twins(&fabric.heads)
