@@ -1,4 +1,4 @@
-//! Names what heads are about, for people.
+//! Describes the subject of signed heads for messages, such as "the rollout of compute".
 
 use std::collections::BTreeMap;
 

@@ -95,7 +95,7 @@ pub fn list(fabric: &Fabric) -> anyhow::Result<Vec<Version>> {
     list_with(fabric, fabric.choices().ok().as_ref())
 }
 
-/// As [`list`], for a caller that has read the `choices` of the fabric.
+/// As [`list`], for a caller that has read the fabric's `choices`. These decide which version each machine boots.
 pub(crate) fn list_with(fabric: &Fabric, choices: Option<&Choices<'_>>) -> anyhow::Result<Vec<Version>> {
     let mut booted = choices.map_or_default(booted);
     let mut versions = Vec::new();
@@ -160,7 +160,7 @@ fn booted(choices: &Choices<'_>) -> BTreeMap<ObjectId, BootedBy> {
     booted
 }
 
-/// Sorts the machines by what they boot, once for each architecture that has an image.
+/// Groups the machines by what they boot, once for each architecture that has an image.
 ///
 /// # Errors
 /// If the configuration cannot be read.
@@ -228,7 +228,7 @@ pub fn find_built(fabric: &Fabric, selector: &str) -> anyhow::Result<(Version, R
     Ok((version, release))
 }
 
-/// Refuses a version that exists already: machines could not return to it.
+/// Refuses a version that exists already: machines could not return to the build that it would replace.
 ///
 /// # Errors
 /// If it exists, or cannot be a version.
@@ -304,6 +304,7 @@ pub fn version_after(fabric: &Fabric, release: &Release) -> anyhow::Result<Strin
     Ok(joined.unwrap_or_else(|| next_version(fabric, &release.name, &release.version)))
 }
 
+/// Increments the number at the end of `version`, or appends `.1` if there is none.
 fn after(version: &str) -> String {
     let words = version.trim_end_matches(|letter: char| letter.is_ascii_digit());
     let number = version.strip_prefix(words).and_then(|digits| digits.parse::<u64>().ok());

@@ -1,4 +1,4 @@
-//! All that a command knows about its fabric when it signs.
+//! The input from which an operator's command plans a change: the signed heads, and what the local node has observed.
 
 mod lookups;
 mod nodes;
@@ -151,12 +151,12 @@ impl<'a> View<'a> {
         self.node.as_ref().ok_or_else(|| self.lookups.why_no_node().context(why))
     }
 
-    /// Whether the pools count. They do unless the node has seen that another server assigns the addresses.
+    /// Whether the fabric's address pools are in use. They are, unless the node has seen another DHCP server assign addresses.
     pub(crate) fn uses_pools(&self) -> bool {
         !matches!(self.node.as_ref().map(|node| &node.addressing), Some(Addressing::BootFilesOnly(_)))
     }
 
-    /// Returns the listed machines, and the `seen` ones.
+    /// Returns a lookup table of the names and addresses of the listed machines and the `seen` ones.
     pub(crate) fn directory<'b>(&self, seen: impl Iterator<Item = &'b Machine>) -> Directory {
         let mut directory = self.configuration().map_or_default(Directory::of);
         // Online machines come first: the address of an offline one may have gone to another machine.

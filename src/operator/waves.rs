@@ -1,4 +1,4 @@
-//! Reads the rollout of a configuration. Its plans are in `plan::waves`.
+//! Reads *the waves* from the store: the rollout that applies a new configuration. `plan::waves` plans changes to it.
 
 use anyhow::Context;
 use fabric::id::{Hash, ObjectId};
@@ -53,7 +53,7 @@ impl Fabric {
         candidates.chain(lost).max().unwrap_or(0)
     }
 
-    /// Returns the settings of the latest waves, whatever became of them. Machines may have had their secrets.
+    /// Returns the candidate of the latest waves, even if they have ended. Machines may have received its secrets.
     pub fn last_candidate(&self) -> Option<Settings> {
         self.candidate(self.waves()?.as_waves()?.candidate).ok()
     }

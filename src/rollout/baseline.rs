@@ -1,7 +1,7 @@
 //! Decides whether a new version has broken a mount, a scratch entry or a unit of the configuration.
 //!
 //! When its turn begins, a machine records which of these parts do not work. All others must work on the new version.
-//! A change of the configuration records its problems instead, and must cause no other.
+//! In the rollout of a configuration, the machine records its existing problems instead, and the change must cause no new one.
 //! The record is a part of the machine's replicated state, because a reboot through the firmware keeps nothing else.
 
 use serde::{Deserialize, Serialize};

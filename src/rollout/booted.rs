@@ -1,4 +1,4 @@
-//! The usual health check: the system has booted, and no unit has failed that its users do not control.
+//! The default health check: the system has booted, and no systemd unit has failed, except units that any user can make fail.
 
 /// The beginnings of the names of units that any user can make fail.
 const UNITS_OF_USERS: [&str; 4] = ["user@", "user-runtime-dir@", "session-", "systemd-coredump@"];

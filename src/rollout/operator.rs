@@ -1,4 +1,7 @@
-//! What the operator's commands sign: the choice of machines and versions, and the changes of a running rollout.
+//! Builds the rollouts that an operator's commands sign: new ones, rollbacks, and changes to a running one.
+//!
+//! A *way back* is the rollback that `rollout back` starts. The version that it leaves is then *abandoned*.
+//! A *step* is a machine's report of its progress in a rollout.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::str::FromStr;
@@ -85,7 +88,7 @@ pub fn release_for_all(label: &str) -> String {
     format!("bootfabric image release {label} --all")
 }
 
-/// Remedy for starting the version that an open rollout leaves.
+/// Hint for an operator who starts a rollout to the version that an unfinished rollout is replacing.
 const OPEN: &str = "; `bootfabric rollout back` returns those that run another version";
 
 impl FromStr for Amount {
@@ -208,6 +211,7 @@ impl Situation<'_> {
     }
 
     /// Returns a rollout that reboots the participants. `requested` has the times and the commands.
+    /// `boots` has the ids of the machines' current boots.
     #[must_use]
     pub fn reboot(&self, requested: Rollout, boots: &[u32]) -> Rollout {
         let machines: Vec<Mac> = self.participants.iter().map(|machine| machine.mac).collect();
@@ -291,6 +295,7 @@ impl Situation<'_> {
         newest.map_or_default(|known| known.rollout.abandoned.clone())
     }
 
+    /// Returns the newest selected rollout of this scope or of all machines.
     fn newest(&self, is_selected: impl Fn(&Rollout) -> bool) -> Option<&RolloutStatus> {
         let applies = |known: &&RolloutStatus| {
             (known.scope == *self.scope || known.scope.is_all()) && is_selected(&known.rollout)
@@ -330,7 +335,8 @@ impl Situation<'_> {
         counts.into_iter().max_by_key(|(_, count)| *count).map(|(version, _)| version).or(self.released)
     }
 
-    /// Returns the machines that an earlier rollout has down or may still take down, and whether it waits for them.
+    /// Returns the machines that an earlier rollout has taken down or may still take down.
+    /// The value is true if such a rollout still waits for the machine.
     fn unfinished(&self) -> BTreeMap<Mac, bool> {
         let mut unfinished = BTreeMap::new();
         for known in self.rollouts {
@@ -395,7 +401,7 @@ fn numbers(machines: &[Mac], is_selected: impl Fn(&Mac) -> bool) -> BTreeSet<u32
     (0..).zip(machines).filter(|(_, mac)| is_selected(mac)).map(|(number, _)| number).collect()
 }
 
-/// Whether a rollout is neither finished nor has proven its version.
+/// Whether no operator has finished a rollout, and it is not done or has no healthy machine.
 #[must_use]
 pub fn is_open(known: &RolloutStatus) -> bool {
     known.rollout.action != Action::Finished
@@ -469,7 +475,7 @@ impl Rollout {
         Ok(next)
     }
 
-    /// Gives a machine the last turn. In its old place it would not count those that have gone ahead without it.
+    /// Moves a machine to the end of the list. In its old place it would not count the machines that have overtaken it.
     fn rejoin(&mut self, mac: Mac) {
         let macs = |numbers: &BTreeSet<u32>| -> BTreeSet<Mac> {
             numbers.iter().filter_map(|number| self.machines.get(*number as usize).copied()).collect()

@@ -1,4 +1,6 @@
 //! The rollout that an operator signs.
+//!
+//! A *way back* is the rollback that `rollout back` starts. A *step* is a machine's report of its progress in a rollout.
 
 use std::collections::BTreeSet;
 
@@ -17,7 +19,7 @@ pub enum Kind {
     Back,
     /// Machines only reboot, and then boot what they would boot anyway. It has no image.
     Reboot {
-        /// The numbers of the boots that it ends. So no machine reboots twice, whatever the nodes forget.
+        /// The ids of the boots that the rollout ends. They keep a machine from rebooting twice, even if nodes lose its step.
         boots: Vec<u32>,
     },
     /// Machines change their configuration, and return to the active one if that fails. It has no image.
@@ -26,7 +28,7 @@ pub enum Kind {
         candidate: Candidate,
         /// The generations of the new settings and of their base.
         generations: Generations,
-        /// Whether machines give them up again.
+        /// Whether this is the rollback, in which machines return to the active settings.
         is_back: bool,
     },
     /// An operator has [withdrawn](crate::operator::withdrawal) the rollout, which now only returns its machines to service.
@@ -88,7 +90,7 @@ pub struct Rollout {
     pub abandoned: Vec<String>,
     /// Whether machines try a soft reboot first. `restart` is then the firmware, which nodes of earlier releases use.
     pub soft: bool,
-    /// The machines that it skips or does not list only because they had an order to boot once.
+    /// The machines that are skipped or left out only because they had a one-time boot.
     pub ordered: BTreeSet<Mac>,
     /// How long a machine may take to drain, in seconds.
     pub drain_timeout: Option<u32>,
@@ -100,7 +102,7 @@ pub struct Rollout {
     pub limits: Vec<Limit>,
     /// The resume commands that some machines had in the `replaced` rollouts.
     pub replaced_resumes: Vec<OwnResume>,
-    /// The machines that a configuration neither reboots nor restarts a unit on. They keep their jobs, and never reboot.
+    /// The machines on which the new configuration needs no reboot and restarts no unit. They keep their jobs, and never reboot.
     pub undisturbed: BTreeSet<Mac>,
     /// Whether machines go down although they have jobs or a shutdown inhibitor.
     pub ends_jobs: bool,
@@ -155,7 +157,7 @@ pub enum RestartBy {
 }
 
 impl Rollout {
-    /// Returns the image of which it gives machines a version; `None` if it gives them none.
+    /// Returns the image whose version the rollout changes; `None` if it changes no version.
     #[must_use]
     pub fn moved_image(&self) -> Option<&str> {
         match self.kind {
@@ -187,8 +189,8 @@ impl Rollout {
         }
     }
 
-    /// Whether a machine that loads a kernel in its turn loads that of the target.
-    /// `is_loaded` says whether the kernel belongs to a version of the image.
+    /// Whether the kernel that a machine loads in its turn is the kernel of the target.
+    /// `is_loaded` says whether that kernel belongs to the given version of the image.
     #[must_use]
     pub fn is_target_kernel(&self, is_loaded: impl FnOnce(&str) -> bool) -> bool {
         match self.kind {
@@ -198,7 +200,7 @@ impl Rollout {
         }
     }
 
-    /// Whether it is about no image. Such a rollout applies only to the machines that it lists.
+    /// Whether the rollout has no image, as a reboot or a configuration. It then applies only to the machines that it lists.
     #[must_use]
     pub fn keeps_version(&self) -> bool {
         match self.kind {
@@ -265,7 +267,7 @@ impl Rollout {
         u32::try_from(number).is_ok_and(|number| self.skipped.contains(&number))
     }
 
-    /// Whether only an order to boot once has kept a machine from a turn that it could still take.
+    /// Whether a machine was left out only because of a one-time boot, and can still take its turn.
     #[must_use]
     pub fn can_rejoin(&self, mac: Mac) -> bool {
         let is_out = || self.number_of(mac).is_none_or(|number| self.is_skipped(number));

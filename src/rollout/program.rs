@@ -1,4 +1,7 @@
 //! The rollouts of `bootfabric upgrade`, which give machines another build of the version that they run.
+//!
+//! The new build differs only in the *program*, the `bootfabric` binary. In the *trial* stage, machines test it by rebooting
+//! into it. In the *handover* stage, the running nodes switch to it.
 
 use serde::{Deserialize, Serialize};
 
@@ -9,7 +12,7 @@ use crate::{Kind, Rollout};
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
 pub enum ProgramStage {
-    /// The machines reboot into a build that no other decision names yet. The rollout is one of an image.
+    /// The machines reboot into a build that no other signed head selects yet. The rollout is an ordinary image rollout.
     Trial {
         /// The encoded rollout that the group had before, and gets back afterwards; empty if it had none.
         displaced: Vec<u8>,
@@ -60,13 +63,14 @@ impl Situation<'_> {
         self.renew(Rollout { kind: Kind::Upgrade, ..self.in_waves(requested) })
     }
 
-    /// Returns the handover of the participants. `boots` has the number of the present boot of each that runs 0.6.0.
+    /// Returns the handover rollout of the participants. `boots` has the current boot id of each machine that runs 0.6.0.
     #[must_use]
     pub fn program_handover(&self, requested: Rollout, boots: &[u32]) -> Rollout {
         let reboot = self.reboot(requested, boots);
         self.in_waves(Rollout { to: "upgraded".to_owned(), ..reboot })
     }
 
+    /// Lists the participants in `requested`, with one canary and waves of 10 %.
     fn in_waves(&self, requested: Rollout) -> Rollout {
         let count = self.participants.len();
         Rollout {

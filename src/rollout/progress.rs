@@ -1,4 +1,6 @@
 //! What one node knows about the machines of a rollout, and which version it gives to a machine that boots.
+//!
+//! The input is each machine's *step*: its latest report of its state in a rollout. *Down* means out of service.
 
 use std::cmp::Ordering;
 use std::collections::BTreeSet;
@@ -17,12 +19,12 @@ pub struct FabricState<'a> {
 }
 
 impl FabricState<'_> {
-    /// Orders the turns of rollouts. Two operators may give theirs the same number.
+    /// Returns the sort key of a rollout. Its index breaks ties, because two operators may use the same number.
     pub(crate) fn precedence(&self, rollout: &Rollout) -> (u32, Option<usize>) {
         (rollout.number, self.rollouts.iter().position(|other| other.id == rollout.id))
     }
 
-    /// Compares two rollouts that have the same machine: the greater one decides about it.
+    /// Compares two rollouts that list the same machine. The machine follows the greater one.
     pub(crate) fn compare(&self, one: &Rollout, other: &Rollout) -> Ordering {
         one.outranks(other)
             .cmp(&other.outranks(one))
@@ -43,7 +45,7 @@ pub struct Progress<'a> {
 /// One machine in one rollout.
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct MachineProgress {
-    /// The machine's step in this rollout; the first one if it has not reported any.
+    /// The machine's step in this rollout; `Waiting` if it has not reported any.
     pub(crate) step: Step,
     pub(crate) has_reported: bool,
     /// The machine's state in another rollout that has it down.

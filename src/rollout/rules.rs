@@ -51,8 +51,9 @@ pub struct Limit {
 impl Rollout {
     /// Gives each set of machines its rules.
     ///
-    /// The rollout's own fields get the longest soak time, because [`Self::is_proven_by`] reads only that. Among those
-    /// they get rules with a drain, because nodes of 0.6.0 read only these fields.
+    /// One set of rules goes into the rollout's own fields, and the others into `own_rules`. The fields get the set with the
+    /// longest soak time, because [`Self::is_proven_by`] reads only the field. In a tie they get a set with a drain command,
+    /// because nodes of 0.6.0 read only these fields.
     pub fn set_rules(&mut self, machines: BTreeMap<Rules, BTreeSet<Mac>>) {
         let mut all: Vec<OwnRules> =
             machines.into_iter().map(|(rules, machines)| OwnRules { machines, rules }).collect();
@@ -127,7 +128,7 @@ impl Rollout {
         Summary { resume, ..self.summary() }
     }
 
-    /// Returns the resume commands that differ from that of its summary.
+    /// Returns the per-machine resume commands that differ from the rollout's `resume` field.
     pub(crate) fn own_resumes(&self) -> impl Iterator<Item = OwnResume> {
         self.own_rules.iter().filter(|own| own.rules.resume != self.resume).map(|own| OwnResume {
             rollout: self.id,

@@ -15,7 +15,7 @@ pub const ALL: &str = "all";
 pub enum Scope {
     /// The [configuration](crate::Kind::Config) of the machines that the rollout lists.
     Waves,
-    /// A [reboot](crate::Kind::Reboot) of those.
+    /// A [reboot](crate::Kind::Reboot) of the machines that the rollout lists.
     Reboot,
     /// The version of this group.
     Group(String),
@@ -49,7 +49,7 @@ impl Scope {
         }
     }
 
-    /// Whether it is the version of all machines.
+    /// Whether the scope is the group `all`.
     #[must_use]
     pub fn is_all(&self) -> bool {
         self.group() == Some(ALL)

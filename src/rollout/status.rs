@@ -1,4 +1,6 @@
-//! What `rollout status` reports. The field names are an interface.
+//! Computes what `rollout status` reports. The field names are a stable interface.
+//!
+//! A *step* is a machine's report of its progress. A *staged* machine has the new version downloaded, and waits for its turn.
 
 use std::time::Duration;
 
@@ -50,7 +52,7 @@ pub struct RolloutMachine {
     pub name: String,
     /// How far it is.
     pub state: State,
-    /// How often it was busy.
+    /// How often the machine has deferred its turn because it was busy.
     pub round: u16,
     /// Why its last drain was busy; may be empty.
     #[serde(default)]
@@ -69,7 +71,7 @@ pub struct RolloutMachine {
     /// Seconds since it last answered, while it is offline; `None` if that is not known.
     #[serde(default)]
     pub silent_seconds: Option<u64>,
-    /// Whether a mark excuses it, although the rollout still lists it. A colleague may have marked it.
+    /// Whether the rollout lists the machine but does not wait for it, because an operator has marked it as off or in repair.
     #[serde(default)]
     pub excused: bool,
     /// Whether `state` is that of an earlier rollout, which still has the machine down.
@@ -109,7 +111,7 @@ pub struct Details {
     pub downloaded: u8,
 }
 
-/// The result of `rollout status`. Of several rollouts, the highest counts.
+/// The result of `rollout status`. With several rollouts, the most severe verdict counts.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub enum RolloutVerdict {
     /// No machine has anything left to do.
@@ -145,7 +147,7 @@ impl RolloutMachine {
 }
 
 impl RolloutStatus {
-    /// Describes the rollout of `group`.
+    /// Describes the rollout of `scope`, with why machines wait and whether it is blocked.
     #[must_use]
     pub fn new(scope: Scope, progress: &Progress<'_>, details: impl Fn(&Mac) -> Details) -> Self {
         let rollout = progress.rollout.clone();
@@ -159,6 +161,7 @@ impl RolloutStatus {
         let mut staged: Vec<_> = progress.machines.iter().enumerate().filter(is_staged).collect();
         staged.sort_by_key(|(number, machine)| (machine.step.round, *number));
         let mut has_turn = false;
+        // Whether no machine has reported a step within the rollout's timeout.
         let is_still =
             status.machines.iter().all(|machine| machine.seconds > u64::from(status.rollout.patience));
         staged.retain(|(_, standing)| standing.is_online);
@@ -280,7 +283,7 @@ impl RolloutStatus {
     }
 
     /// Whether it is done and finished. A reboot need not be finished, because it has no old version to retire.
-    /// Nor need the way back to the active configuration.
+    /// Neither does a rollback to the active configuration need `rollout finish`.
     #[must_use]
     pub fn is_over(&self) -> bool {
         let needs_finish = !self.rollout.keeps_version() || self.rollout.target_candidate().is_some();

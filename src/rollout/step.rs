@@ -1,4 +1,6 @@
-//! What a machine reports about its progress in a rollout.
+//! The *step*: what a machine reports about its progress in a rollout.
+//!
+//! Machines take their turns by *round*, and then by their place in the list. A busy machine moves to the next round.
 
 use std::collections::BTreeMap;
 use std::fmt;
@@ -41,9 +43,9 @@ pub struct Report {
 }
 
 impl Report {
-    /// Returns what counts of a `step` that another node than the machine's own has signed. `known` has counted so far.
+    /// Returns the report to keep after a neighbour has signed `step` for a machine. `known` is the previous report.
     ///
-    /// Neighbours speak for a machine while it boots. They can say that it is down, and nothing that lets others go sooner.
+    /// Neighbours report for a machine while it boots. They can report it as down, but cannot make other machines start sooner.
     #[must_use]
     pub fn from_neighbour(step: Step, known: Option<Self>) -> Self {
         let round =
@@ -86,7 +88,7 @@ pub enum State {
 }
 
 impl State {
-    /// Whether the new version works there.
+    /// Whether the machine is healthy on the new version.
     #[must_use]
     pub fn is_done(self) -> bool {
         matches!(self, Self::Healthy | Self::Settled)

@@ -1,5 +1,7 @@
 //! Decides when it is a machine's turn to go down.
 //!
+//! A machine's *step* is its latest report of its progress. Its *round* counts how often it has deferred its turn while busy.
+//!
 //! Every machine has a position: its round, then its index in the operator's list. A machine proceeds if fewer than
 //! `max_down` machines ahead of it are not yet healthy. A machine that was healthy never goes down again in the same
 //! rollout, and positions only move back, so stale data can only cause a wait. At most `max_down` machines are therefore
@@ -54,7 +56,9 @@ impl fmt::Display for WaitReason {
     }
 }
 
-/// The other machines, counted. Each is in at most one of `before`, `down` and `missing`.
+/// Counts of the other machines. Each is in at most one of `before`, `down` and `missing`.
+///
+/// `before`, `down`, `missing` and `staging` mean the same as the variants of `WaitReason` with these names.
 #[derive(Default)]
 struct PeerCounts {
     done: usize,
@@ -115,9 +119,10 @@ impl Pace {
 }
 
 impl FabricState<'_> {
-    /// Whether the machine `other` stays up until `me` has gone down, so that `me` can leave a copy of a root to it.
+    /// Whether `other` stays up until `me` has gone down, so that `me` can rely on its copy of a root.
     ///
-    /// Two machines that may go never say that of each other: positions only move back, so old news make `other` seem earlier.
+    /// Two machines that may go down never rely on each other: positions only move back,
+    /// so stale data makes `other` seem earlier.
     #[must_use]
     pub fn stays_longer(&self, other: Mac, me: Mac) -> bool {
         if self.reports.get(&other).is_some_and(|report| report.step.is_down()) {
@@ -142,7 +147,7 @@ impl FabricState<'_> {
 }
 
 impl Progress<'_> {
-    /// Whether all machines before number `me`, which is in this round, are healthy, and no other one is down.
+    /// Whether all machines ahead of index `me` in this `round` are healthy, and no other machine is down.
     pub(crate) fn is_alone(&self, me: usize, round: u16) -> bool {
         let others = self.others(me, round, None);
         others.before + others.down == 0
@@ -159,7 +164,7 @@ impl Progress<'_> {
         }
     }
 
-    /// Returns why machine number `me`, which is in this round, waits; `None` if it is its turn.
+    /// Returns why the machine with index `me` and this `round` waits; `None` if it is its turn.
     pub(crate) fn wait_reason(&self, me: usize, round: u16) -> Option<WaitReason> {
         if let Some(veto) = self.veto(me) {
             return Some(veto);

@@ -2,7 +2,7 @@
 //!
 //! The driver calls [`Upgrade::poll`] when its observation changes, when the task ends, and at the deadline. The answer
 //! names the task that must be running; the driver stops any other. Before it starts a task, the driver saves
-//! [`Upgrade::memory`] and publishes the step in it.
+//! [`Upgrade::memory`] and publishes the *step* in it: the machine's report of its state in a rollout.
 //!
 //! ```text
 //! waiting → staged → draining → restarting, starting → checking → healthy → settled
@@ -10,9 +10,9 @@
 //! unable       └───────┘  └──→  returned  ←  failed  ←────┘     failed, with an alarm
 //! ```
 //!
-//! This file has the way from the queue to the reboot, and `health` the checks after it. Each way out of a step that is
-//! down leads through the resume command, in `resume`. `config` has what differs in the turn of a configuration, and
-//! `handover` in that of a node that changes its program without a reboot.
+//! This file covers the states up to the reboot, and `health` the checks after it. A machine that is *down* (out of service)
+//! always returns to service through the resume command, in `resume`. `config` covers what differs in the rollout of a
+//! configuration, and `handover` what differs when a node changes its program without a reboot.
 //!
 //! Machines take their turns by *round*, and then by their place in the list. A busy machine moves to the next round. One
 //! that could not take part at first goes in the last round, because the others have not counted it.
@@ -45,7 +45,7 @@ pub(crate) const LONGEST_PAUSE: Duration = Duration::from_secs(300);
 const TRIAL_PAUSE: Duration = Duration::from_secs(2);
 /// Longest pause between health checks during the soak time.
 pub(crate) const SOAK_PAUSE: Duration = Duration::from_secs(10);
-/// The reason of a machine whose node has restarted [`MOST_DRAINS`] times during one drain.
+/// The failure that a machine reports when its node has restarted [`MOST_DRAINS`] times during one drain.
 const KEEPS_RESTARTING: &str = "its node restarts again and again: see `journalctl -u bootfabric`";
 const MOST_DRAINS: u32 = 4;
 /// Why a machine is not healthy before the node has examined its system.
@@ -137,6 +137,7 @@ impl Upgrade {
         next
     }
 
+    /// Makes one transition, or returns the answer for the driver.
     fn decide(&mut self, seen: &Observation<'_>) -> Flow {
         if let (Some(reboot @ Task::Reboot(_)), None) = (&self.running, &self.ended) {
             // A shutdown cannot be stopped.
@@ -257,7 +258,7 @@ impl Upgrade {
         if self.resumed != progress.rollout.resumed {
             self.busy_until = self.now;
         }
-        // A part that is still starting would count as broken, and the new version could then break it unnoticed.
+        // A mount or unit that is still starting would be recorded as broken, and the new version could then break it unnoticed.
         let is_settled = seen.broken.is_some_and(|broken| broken.iter().all(|part| part.has_failed));
         let ready = match progress.wait_reason(me, step.round) {
             _ if !seen.has_peers => return Break(Next::Idle),
@@ -401,7 +402,7 @@ impl Upgrade {
         Continue(how)
     }
 
-    /// Prepares a soft reboot. Returns how the machine can reboot, and why not softly.
+    /// Prepares a soft reboot. Returns how the machine can reboot, and the reason if a soft reboot is impossible.
     fn load_soft(&mut self) -> Flow<(Reboot, String)> {
         if self.soft.is_none() {
             self.soft = Some(self.run(Task::LoadSoft)?);
@@ -474,6 +475,7 @@ impl Upgrade {
         self.report(self.memory.step.with(state), why)
     }
 
+    /// Moves to `step` with the failure `why`, which may be empty, and resets the timers and retry counts.
     fn report(&mut self, step: Step, why: &str) -> Flow {
         self.memory.step = step;
         self.memory.restarts = 0;

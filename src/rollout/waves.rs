@@ -1,4 +1,4 @@
-//! A configuration that goes in waves: which settings a machine gets from it, and when it ends.
+//! *The waves*, the rollout of a configuration: which settings a machine gets from it, and when it ends.
 //!
 //! The new settings are signed, but no head names them until an operator finishes the rollout. So every node that knows
 //! nothing of the rollout, and every machine that boots outside its turn, has the active ones.
@@ -83,7 +83,7 @@ impl Rollout {
         self.as_waves()?.target()
     }
 
-    /// Returns the candidate with which a machine boots that has reached `step`. Only the reboot of its turn gets one.
+    /// Returns the candidate that a machine at `step` boots with; `None` unless it reboots in its turn.
     #[must_use]
     pub fn candidate_at_boot(&self, step: Step) -> Option<Candidate> {
         let is_its_turn =
@@ -91,7 +91,7 @@ impl Rollout {
         self.target_candidate().filter(|_| is_its_turn && self.action != Action::Finished)
     }
 
-    /// Returns it as it applies while the settings `active` are in force: finished, if its candidate is void.
+    /// Returns the rollout, marked as finished if its candidate is not based on the `active` settings.
     #[must_use]
     pub fn beside(mut self, active: Option<SettingsId>) -> Self {
         if self.as_waves().is_some_and(|waves| Some(waves.candidate.base) != active) {

@@ -1,7 +1,7 @@
 //! The signed format of a rollout, and its JSON form.
 //!
 //! The format has no field for the [`Kind`]. Each kind is written so that nodes and commands of all releases preserve the
-//! kind, and do the right thing without knowing that kind:
+//! kind, and do the right thing without knowing that kind. A *way back* is the rollback that `rollout back` starts.
 //!
 //! | kind | written as | because |
 //! |---|---|---|

@@ -30,7 +30,7 @@ struct Server {
     directory: &'static str,
     prefix: &'static str,
     suffix: &'static str,
-    /// The command that makes a key; the type and the file follow.
+    /// The program that generates a key, and its first arguments; the type and the file follow.
     generator: (&'static str, &'static [&'static str]),
     /// Returns the content of its file for a key of the type [`DERIVED`].
     encode: fn(&HostKey) -> Vec<u8>,
@@ -100,7 +100,7 @@ pub(crate) fn adapt(boot: &mut Boot, _: Duration) -> Result<String, PhaseError> 
     Ok(if made.is_empty() { "nothing to make".to_owned() } else { format!("made {}", made.join(" and ")) })
 }
 
-/// Generates the machine id if the image leaves it empty.
+/// Generates the machine id if the image leaves it empty, and returns whether it did.
 /// The id is derived from the MAC address, so that it is the same at every boot.
 fn machine_id(boot: &Boot, root: &RootDir) -> Result<bool, PhaseError> {
     // A missing file, or `uninitialized` in it, asks systemd for its first-boot setup, which makes the id as well.
@@ -128,6 +128,7 @@ fn id_of(material: &[u8]) -> String {
 }
 
 /// Makes the host keys of SSH servers that have none. Some distributions make them only when the package is installed.
+/// Returns whether any server lacked keys.
 fn host_keys(boot: &mut Boot, root: &RootDir) -> Result<bool, PhaseError> {
     let mut any = false;
     for server in SERVERS.iter().filter(|server| server.programs.iter().any(|path| root.file(path).is_ok())) {
@@ -135,7 +136,7 @@ fn host_keys(boot: &mut Boot, root: &RootDir) -> Result<bool, PhaseError> {
             continue;
         }
         any = true;
-        // Roots are replaced, and clients should see the same machine.
+        // A store on a disk preserves the keys, so that SSH clients recognize the machine after its root is replaced.
         let store = if boot.disks.store { Some(RootDir::open(Path::new(STORE))?) } else { None };
         if let Some(store) = &store
             && server.copy_keys((store, KEPT_KEYS), (root, server.directory))?
@@ -149,7 +150,7 @@ fn host_keys(boot: &mut Boot, root: &RootDir) -> Result<bool, PhaseError> {
                 root,
                 &HostKey::of(&NodeKey::load_or_create(&Path::new(STATE).join(KEY_FILE))?)?,
             )?;
-            // Other keys would change at each boot.
+            // With a lasting identity, make no keys of other types: they would change at each boot.
             types.retain(|kind| *kind != DERIVED && !lasts);
         } else if lasts {
             boot.console

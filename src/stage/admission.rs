@@ -1,5 +1,6 @@
 //! Waits until the fabric admits this machine, and claims its key if the configuration lists it.
 //!
+//! A *claim* asks a member for the node key that the fabric derives for a listed machine.
 //! Waiting is no failure and has no deadline. The console and the node that served the boot script learn the reason.
 
 use std::net::SocketAddr;
@@ -34,7 +35,7 @@ pub(crate) fn wait(boot: &mut Boot) -> anyhow::Result<()> {
     let mut shown = String::new();
     let trust_root = NodeConfig::read(Path::new(CONFIG))?.trust_root;
     let mut due = boot.now();
-    // In later phases the agent holds data that a new one would lose.
+    // A new key restarts the agent. In later phases the agent holds data that a restart would lose.
     let may_claim = boot.phase() == "release" && matches!(own.source, KeySource::Memory | KeySource::List);
     while let Some(waiting) =
         boot.view.waiting.clone().filter(|waiting| boot.now().saturating_sub(waiting.at) < SILENCE)
@@ -80,7 +81,7 @@ pub(crate) fn claim(boot: &mut Boot, trust_root: TrustRoot) -> Option<Answer<Nod
 pub(crate) fn apply(answer: Option<Answer<NodeKey>>, own: &mut Identity) -> anyhow::Result<bool> {
     let state = Path::new(STATE);
     let mut new = None;
-    // Other members know a key from the list, so an operator must get another one to admit.
+    // Other members know a key that was derived for a listed machine, so the operator must admit a fresh key instead.
     if own.source == KeySource::List && matches!(answer, Some(Answer::NoList | Answer::Refused(_))) {
         own.source = KeySource::Memory;
         new = Some(NodeKey::generate());
@@ -114,7 +115,7 @@ fn for_console(waiting: &Waiting, own: &Identity, phase: &str) -> String {
     lines.join("\n       ")
 }
 
-/// Returns a text that fits into the state of a machine.
+/// Returns the short reason for waiting that goes into the machine's reported state.
 fn for_status(waiting: &Waiting, own: &Identity, id: &str) -> String {
     let request = Request { id: id.to_owned(), is_revoked: waiting.reason.starts_with(REVOKED) };
     let notes = [&own.problem, &own.refusal].into_iter().filter(|note| !note.is_empty());

@@ -43,7 +43,7 @@ const STABLE_UPTIME: Duration = Duration::from_secs(60);
 /// Bytes that are read from the agent at a time.
 const READ: usize = 16 << 10;
 
-/// Most reads in one turn: an agent that writes without end must not keep PID 1 from its other duties.
+/// Most reads per pass of the event loop: an agent that writes without end must not keep PID 1 from its other duties.
 const MAX_READS: usize = 64;
 
 /// Largest [`LOG`] that is kept when the agent starts again.

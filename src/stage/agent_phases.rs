@@ -68,6 +68,7 @@ pub(crate) fn release(boot: &mut Boot, deadline: Duration) -> Result<String, Pha
     if boot.is_local() {
         return Ok(FROM_DISK.to_owned());
     }
+    // The signed Secure Boot image has a generic kernel command line, which a first agent must complete: see `sealed`.
     while sealed::is_unchecked(boot) {
         if sealed::needs_lease(boot) {
             link::address(boot, deadline)?;

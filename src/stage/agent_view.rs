@@ -1,6 +1,6 @@
 //! Collects what the agent has reported, for the phases that wait for it.
 //!
-//! Pure: takes events, answers questions.
+//! Does no input or output. The *role* of a download says which blob of the release it fetches, such as `root`.
 
 use std::collections::HashMap;
 use std::time::Duration;
@@ -81,7 +81,7 @@ pub(crate) struct Configured {
     pub(crate) problems: Vec<String>,
 }
 
-/// What a machine must run that has started a signed image.
+/// The image and kernel command line that a machine must run, after it has started the signed image for Secure Boot.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct Checked {
     pub(crate) image: String,
@@ -107,7 +107,7 @@ struct Download {
 pub(crate) struct AgentView {
     /// Name, version and generation of the verified release.
     pub(crate) release: Option<String>,
-    /// What the signed data say about the signed image that runs.
+    /// What this machine must run, if it has started the signed image for Secure Boot.
     pub(crate) checked: Option<Checked>,
     /// The object id of the release.
     pub(crate) release_id: Option<String>,
@@ -117,13 +117,13 @@ pub(crate) struct AgentView {
     pub(crate) memory: Option<Memory>,
     /// Size of the boot blobs, once all are here.
     pub(crate) boot_blobs: Option<u64>,
-    /// The number of nodes that boot machines, if the agent therefore fetches the root first.
+    /// The number of other nodes that serve the boot blobs. Set if they are enough for the agent to fetch the root first.
     pub(crate) other_servers: Option<usize>,
     /// Bytes of the boot blobs that will still take memory after the root.
     pub(crate) deferred_bytes: u64,
     /// The root's blob, once it is complete.
     pub(crate) root: Option<Blob>,
-    /// The root's blob and its bytes that have arrived, once it may be mounted without the rest.
+    /// The root's blob and the number of bytes that have arrived, once the incomplete root may be mounted.
     pub(crate) readable: Option<(Blob, u64)>,
     /// The size of the arriving root, once it is known.
     pub(crate) listed: Option<RootListing>,

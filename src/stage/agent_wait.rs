@@ -1,4 +1,4 @@
-//! Waits for the agent.
+//! Lets a phase of the first stage wait for a result from the agent, and detects an agent that is stuck.
 
 use std::time::Duration;
 
@@ -65,6 +65,7 @@ fn is_trying_network() -> bool {
     State::read(STATE.as_ref()).is_some_and(|state| state.trial.is_some())
 }
 
+/// Counts a stall and returns its error. Kills the agent after `MAX_STALLS` stalls in a row, so that it restarts.
 fn stalled(boot: &mut Boot, deadline: Duration) -> PhaseError {
     boot.stalls += 1;
     let mut error = format!("the agent made no progress for {} s", deadline.as_secs());

@@ -1,7 +1,7 @@
-//! The state of one boot, and the duties of PID 1.
+//! The state of one boot, and the event loop of PID 1.
 //!
 //! Phases pass on what they found in the fields of [`Boot`]. Whenever a phase waits it calls [`Boot::turn`], which
-//! reads the agent's events, reaps children and writes events.
+//! runs the loop once: it reads the agent's events, reaps children and writes events. These are the *duties* of PID 1.
 
 use std::net::SocketAddr;
 use std::time::{Duration, Instant};
@@ -56,7 +56,7 @@ pub(crate) struct Boot {
     pub(crate) raw_line: String,
     /// The console.
     pub(crate) console: Console,
-    /// The event device.
+    /// The device that receives events for programs that follow the boot.
     pub(crate) events: EventSink,
     /// The kernel's modules, from the phase `modules` on.
     pub(crate) modules: Option<Modules>,
@@ -80,7 +80,7 @@ pub(crate) struct Boot {
     pub(crate) lazy: Option<LazyRoot>,
     /// The compressed memory that holds the root or its changes.
     pub(crate) zram: Option<Zram>,
-    /// When the agent was told to fill the root; `None` unless it is filling it.
+    /// When PID 1 asked the agent to unpack the root into the empty filesystem; `None` unless that is in progress.
     pub(crate) filling: Option<Duration>,
     /// What was found on disks, from the phase `disk` on.
     pub(crate) disks: Disks,
@@ -361,7 +361,7 @@ impl Host for Boot {
 
     fn report(&mut self, phase: &'static str, report: Report<'_>) {
         self.phase = phase;
-        // Repeat the essentials with each failure, so that the screen shows them together with the error.
+        // Repeat the summary for bug reports with each failure, so that the screen shows it together with the error.
         if matches!(report, Report::Failed { .. }) {
             self.show_essentials(screen::room_above(phase, &report));
         }

@@ -58,7 +58,7 @@ fn record(level: u8, line: &str) -> String {
 pub(crate) struct Console {
     screen: Screen,
     terminals: Vec<Terminal>,
-    /// The first text that was written.
+    /// The first text that was written, which is replayed to terminals that appear later.
     history: String,
     /// The last text of [`Console::print_again`].
     repeated: String,
@@ -78,7 +78,7 @@ impl Console {
     }
 
     fn use_terminals(&mut self, choice: choice::Choice) {
-        // Under its own name, so that it is not opened a second time, and can control a shell.
+        // Replace `/dev/console` by the real device, so that it is not opened twice, and can be a shell's controlling terminal.
         if let Some(path) = choice.main
             && let Some(main) =
                 self.terminals.iter_mut().find(|terminal| terminal.device.path == Path::new(CONSOLE))
@@ -94,7 +94,7 @@ impl Console {
         }
     }
 
-    /// Opens each terminal that works once more, for a shell.
+    /// Opens a second descriptor of each working terminal, for a shell.
     pub(crate) fn open_for_shells(&self) -> Vec<File> {
         self.terminals.iter().filter_map(|terminal| terminal.open_for_shell().ok()).collect()
     }

@@ -54,7 +54,7 @@ fn mount_and_save(directory: &Path) -> anyhow::Result<()> {
 
 /// Moves the records out of the firmware, unless the root has enabled a service for that.
 ///
-/// They would fill its small store, and each later boot would find the same crash.
+/// The records would fill the firmware's small storage, and each later boot would find the same crash.
 pub(crate) fn archive(boot: &mut Boot) {
     let archive = Path::new(STATE).join(ARCHIVE);
     if let Err(error) = move_records(pstore::MOUNT_POINT.as_ref(), SYSROOT.as_ref(), &archive) {

@@ -48,6 +48,7 @@ pub(crate) fn disk(boot: &mut Boot, deadline: Duration) -> Result<String, PhaseE
     earlier::use_installed_root(boot, deadline)?;
     let options = boot.line.disk.clone();
     options.check_arch(model::arch::OWN).map_err(PhaseError::message)?;
+    // The UUIDs of the filesystems of the root and of the store.
     let mut ids = (None, options.store.clone());
     match (&options.root, &options.name) {
         (Some(DiskRoot::Existing(id)), _) => ids.0 = Some(id.clone()),
@@ -102,8 +103,10 @@ pub(crate) fn disk(boot: &mut Boot, deadline: Duration) -> Result<String, PhaseE
     Ok(if notes.is_empty() { "none used".to_owned() } else { notes.join(", ") })
 }
 
-/// Returns the UUIDs of root and store if the disk `name` has the release that boots, or only the store if it has a slot for it.
-/// Otherwise checks that the image may be installed on the disk.
+/// Returns the UUIDs of root and store if the release that boots is installed on the disk `name`.
+///
+/// Returns only the store's UUID if the disk has a spare slot for the release.
+/// Otherwise checks that the image may be installed on the disk, and returns `None`.
 fn find_installation(
     boot: &mut Boot,
     name: &str,
@@ -158,7 +161,7 @@ fn find_installation(
     }
 }
 
-/// Returns the earlier builds of this version, one on each line. Only a first stage that an upgrade has made has any.
+/// Returns the earlier builds of this version, one per line. Empty unless an upgrade has built this first stage.
 fn earlier_builds() -> String {
     std::fs::read_to_string(Path::new("/").join(EARLIER_BUILDS_FILE)).unwrap_or_default()
 }
@@ -170,6 +173,7 @@ fn own_roots(name: &DiskName) -> anyhow::Result<Option<(Slots, String)>> {
     own.map(|slots| slots.store().map(|store| (slots, store))).transpose()
 }
 
+/// Fails if the image lacks the boot loader for disks.
 fn check_loader() -> Result<(), PhaseError> {
     if Path::new(LOADER).exists() {
         return Ok(());

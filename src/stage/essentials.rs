@@ -32,7 +32,7 @@ pub(crate) struct MachineSummary {
 }
 
 impl MachineSummary {
-    /// Reads them for a machine with the kernel `line`, the `release` if it is verified, and the interfaces `nics`.
+    /// Collects the summary. `line` is the kernel command line, and `release` is set once it is verified.
     pub(crate) fn read(line: &str, release: Option<String>, nics: Vec<Nic>) -> Self {
         let parsed = Parsed::read(line).line;
         let kernel = fs::read_to_string("/proc/sys/kernel/osrelease").unwrap_or_default();
@@ -53,7 +53,7 @@ impl MachineSummary {
         }
     }
 
-    /// Formats them in at most `room` rows of the screen, but in no fewer than the fixed ones and two more.
+    /// Formats the summary in at most `room` rows. A `room` below `FIXED_ROWS + 2` is raised to that.
     pub(crate) fn text(&self, room: usize) -> String {
         let row = |title: &str, text: &str| clipped(&format!("{title:8} {text}"), 1);
         let line = format!("{:8} {}", "line", self.line);
@@ -76,7 +76,7 @@ impl MachineSummary {
     }
 }
 
-/// Describes the NIC that the machine boots over, those without an interface, those with a link, and the others.
+/// Returns a row per NIC. The boot NIC comes first, then NICs without an interface, NICs with a link, and the rest.
 fn nic_rows(nics: Vec<Nic>, wanted: Option<Mac>) -> Vec<String> {
     let mut rows = Vec::new();
     for nic in nics {

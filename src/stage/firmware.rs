@@ -26,7 +26,7 @@ pub(crate) fn firmware(boot: &mut Boot, _: Duration) -> Result<String, PhaseErro
             return Ok(format!("UEFI, without variables: {error:#}"));
         }
     }
-    // A boot script names the NIC, and a signed image cannot.
+    // A boot script names the boot NIC. The signed image is the same for all machines, so ask the firmware instead.
     if sealed::is_unchecked(boot)
         && let Some(mac) = Variables::of_this_machine().and_then(|variables| variables.boot_nic())
     {

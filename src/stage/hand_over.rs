@@ -30,7 +30,7 @@ use crate::{console, crash, lazy_root, old_root, screen, selinux, soft_reboot, s
 /// Mount points that move into the new root, with everything below.
 const MOVED: [&str; 4] = ["/dev", "/proc", "/sys", "/run"];
 
-/// The only directory of the initramfs that is not deleted.
+/// The only directory of the initramfs that is not deleted. It holds a hard link to this program.
 const KEPT: &str = "/kept";
 
 /// How long the event device may take to accept the last events.
@@ -85,6 +85,7 @@ pub(crate) fn hand_over(boot: &mut Boot, deadline: Duration) -> Result<String, P
     reboot_after_error(boot, &init, &error)
 }
 
+/// Has the agent change its root directory to the new root, and stops supervising it.
 fn move_agent(boot: &mut Boot, deadline: Duration) -> Result<(), PhaseError> {
     if boot.nic.is_none() {
         return Ok(());

@@ -1,4 +1,6 @@
 //! The phase `identity`: chooses the node's key before the agent starts.
+//!
+//! In a private fabric the machine may *claim* its key: it asks a member for the key that is derived for a listed machine.
 
 use std::path::Path;
 use std::time::Duration;
@@ -30,7 +32,7 @@ pub(crate) fn identity(boot: &mut Boot, deadline: Duration) -> Result<String, Ph
     if !own.problem.is_empty() {
         boot.console.print(&format!("Warning: {}", own.problem));
     }
-    // A carried key is a member already. A key from the list that is on a disk may have been withdrawn.
+    // A key that the previous kernel passed on is a member already. A claimed key on a disk may have been withdrawn.
     let claims = matches!(own.source, KeySource::Memory | KeySource::List) && !machine::carry::has_arrived();
     if claims && agent_phases::is_private() {
         let began = boot.now();

@@ -1,6 +1,7 @@
 //! Mounts the root of the mode `overlay` before it is complete: a loop device over an NBD device that the reader serves.
 //!
-//! PID 1 says whether that is allowed, and the agent when it is worth it. [`machine::lazy_root`] lists their files.
+//! The *reader* is a separate process that answers the kernel's reads, and fetches missing chunks from other nodes.
+//! PID 1 decides whether an early mount is allowed, and the agent when it pays off. [`machine::lazy_root`] lists their files.
 
 use std::io::Read;
 use std::os::fd::{AsFd, OwnedFd};
@@ -86,7 +87,7 @@ fn start_reader(socket: UnixStream) -> anyhow::Result<()> {
 
 /// The phase `whole-root`: waits for the rest of a root whose system might stop the reader.
 ///
-/// Only systemd is known to spare it at shutdown, and an SELinux policy may deny it the network.
+/// Only systemd is known not to kill the reader at shutdown, and an SELinux policy may deny the reader the network.
 pub(crate) fn whole_root(boot: &mut Boot, deadline: Duration) -> Result<String, PhaseError> {
     if boot.is_local() {
         return Ok(FROM_DISK.to_owned());

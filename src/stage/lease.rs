@@ -1,4 +1,4 @@
-//! Gets an address by DHCP, for a machine that has started a signed image: no boot script has named one.
+//! Gets an address by DHCP, for a machine that has started the signed image for Secure Boot: no boot script has named one.
 //! A machine that starts from its disk uses a short timeout.
 //!
 //! If the firmware has not named the NIC either, the machine asks on all NICs at once.
@@ -26,7 +26,7 @@ use crate::reachability::PossibleNetwork;
 
 /// Time without any lease after which the phase fails.
 const TIMEOUT: Duration = Duration::from_secs(19);
-/// The timeout for a start from the disk: two DISCOVERs, and the last standby of the second.
+/// The timeout for a boot from the disk: time for two DISCOVERs, and for the last standby responder to answer the second.
 const SHORT_TIMEOUT: Duration = Duration::from_millis(2500);
 /// How often PID 1 looks for packets and for NICs.
 const POLL: Duration = Duration::from_millis(20);
@@ -45,7 +45,7 @@ struct NicClients {
 }
 
 /// Asks on each NIC that the machine may boot over, and returns the best one with its lease.
-/// `failed` has a network once for each time that the agent has found no node there.
+/// `failed` lists the networks in which the agent has found no node, once per failed attempt.
 pub(crate) fn get(boot: &mut Boot, failed: &[Ipv4Net]) -> Result<(Nic, Lease), PhaseError> {
     let began = boot.now();
     let is_ipv6 = Variables::of_this_machine().is_some_and(|variables| variables.has_booted_over_ipv6());
@@ -149,7 +149,8 @@ impl NicClients {
     }
 }
 
-/// Whether a server of the lease, or a peer of the signed line, accepts a connection on the swarm's port over `nic`.
+/// Whether a server of the lease, or a peer on the kernel command line, is reachable over `nic`.
+/// The test is a TCP connection to the swarm's port.
 fn reaches_node(boot: &Boot, nic: &Nic, lease: &Lease) -> bool {
     let reachability =
         PossibleNetwork { address: lease.address, families: lease.families, gateway: lease.gateway };

@@ -1,4 +1,6 @@
 //! The phases `link` and `address`: set up the interface that this machine boots over.
+//!
+//! A *stand-in* is a NIC that temporarily gets the MAC address with which the firmware booted, because no NIC has it.
 
 mod explain;
 pub(crate) mod stand_in;
@@ -98,7 +100,7 @@ pub(crate) fn use_only(boot: &mut Boot, nic: &Nic) -> anyhow::Result<()> {
     Ok(())
 }
 
-/// Whether DHCP has to choose among several NICs. A tagged network is looked for on the first NIC that has a link.
+/// Whether DHCP has to choose among several NICs. With a VLAN, the first NIC that has a link is used instead.
 fn has_choice(boot: &Boot) -> bool {
     boot.line.vlan.is_none() && candidates(&nics(), boot.line.mac).count() > 1
 }
@@ -243,7 +245,7 @@ fn size_neighbour_table(boot: &mut Boot) {
     let _ = neighbour_table::raise(neighbour_table::IPV6_DIRECTORY.as_ref(), hosts);
 }
 
-/// Gives up the NIC that DHCP has chosen among several, because the agent finds no node over it.
+/// Abandons the NIC that DHCP has chosen among several, because the agent finds no node over it.
 /// The phase `address` must run again. Does nothing if there was no choice.
 pub(crate) fn give_up_nic(boot: &mut Boot) -> Result<(), PhaseError> {
     let Some(line) = boot.nic_search.line.clone() else {

@@ -70,13 +70,13 @@ pub(crate) struct MountedRoot {
     pub(crate) init: Init,
 }
 
-/// A root whose reads go through the reader.
+/// A root that is mounted before it is complete. A separate process, the reader, fetches missing chunks on demand.
 #[derive(Debug)]
 pub(crate) struct LazyRoot {
     /// The root's blob.
     pub(crate) blob: Blob,
     /// The device to mount.
     pub(crate) device: LoopDevice,
-    /// The memory that it will still take.
+    /// The bytes of memory that the missing chunks, or their cache, will still take.
     pub(crate) coming: u64,
 }

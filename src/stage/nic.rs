@@ -16,21 +16,21 @@ const ETHERNET: &str = "1";
 pub(crate) struct NicSearch {
     /// The kernel command line without the NIC and its lease; `None` if there is nothing to search.
     pub(crate) line: Option<String>,
-    /// A network once for each time that the agent has found no node there.
+    /// The networks in which the agent has found no node, once per failed attempt.
     pub(crate) failed: Vec<Ipv4Net>,
 }
 
-/// The NICs that have the firmware's MAC address for a trial, because no NIC has it by itself.
+/// The NICs that temporarily get the MAC address with which the firmware booted, because no NIC has it as its own.
 #[derive(Default)]
 pub(crate) struct StandIns {
     /// Since when no NIC has that address.
     pub(crate) missing_since: Option<Duration>,
-    /// The NICs, with their own addresses.
+    /// The NICs, with their original MAC addresses.
     pub(crate) nics: Vec<Nic>,
 }
 
 impl StandIns {
-    /// Returns `nics` with the addresses that they had before the trial.
+    /// Returns `nics` with their original MAC addresses.
     pub(crate) fn with_own_addresses(&self, mut nics: Vec<Nic>) -> Vec<Nic> {
         for nic in &mut nics {
             if let Some(own) = self.nics.iter().find(|own| own.index == nic.index) {

@@ -11,7 +11,7 @@ pub(crate) fn tmpfs_option() -> String {
     option(&read("has_memory"), &read("has_cpu"))
 }
 
-/// Leaves out nodes without processors: their memory belongs to a GPU, or is slow.
+/// Formats the interleave option. Omits NUMA nodes without processors: their memory belongs to a GPU, or is slow.
 fn option(with_memory: &str, with_processors: &str) -> String {
     let nodes = &numbers(with_memory) & &numbers(with_processors);
     if nodes.len() < 2 {

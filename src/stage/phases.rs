@@ -110,7 +110,7 @@ pub(crate) const PHASES: &[Phase<Boot>] = &[
     },
     Phase {
         name: "memory",
-        // First the agent waits up to 30 s for the settings. After it has undone a wrong network, the port may be blocked.
+        // First the agent waits up to 30 s for the settings. If it undoes a network change, the switch port may be blocked.
         deadline: seconds(90),
         retry: LOCAL,
         remedy: "give the machine more memory, or build a smaller image",

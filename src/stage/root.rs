@@ -48,6 +48,7 @@ pub(crate) fn download(boot: &mut Boot, deadline: Duration) -> Result<String, Ph
     // If the agent that filled the root has died, the next one begins again.
     empty_root(boot, deadline)?;
     let blob = loop {
+        // `Ok` is the complete blob, and `Err` an incomplete one that may be mounted early.
         let answer = |view: &AgentView| view.root.clone().map(Ok).or_else(|| view.readable.clone().map(Err));
         let (blob, held) = match until(boot, deadline, answer)? {
             Ok(complete) => break complete,
@@ -107,7 +108,7 @@ pub(crate) fn mount(boot: &mut Boot, _: Duration) -> Result<String, PhaseError> 
     };
     let node = device.path.display().to_string();
     boot.leave_root()?;
-    // This mount still has the files that an administrator has replaced, removed or protected in the overlay.
+    // Hide the lower layer from users: it still has the files that an administrator replaces, removes or protects in the overlay.
     overlay::close_to_users(Path::new(ABOVE_LOWER)).with_context(|| format!("cannot make {ABOVE_LOWER}"))?;
     let flags = MsFlags::MS_RDONLY | MsFlags::MS_NOSUID | MsFlags::MS_NODEV;
     mount_on("squashfs", &node, Path::new(LOWER), flags, "")
@@ -177,6 +178,7 @@ pub(crate) fn unpack(boot: &mut Boot, deadline: Duration) -> Result<String, Phas
 }
 
 /// Waits until the agent has deleted the root's blob, or a part of it. If that fails, the whole blob stays.
+/// Returns the words for the console, which are `kept` on success.
 fn blob_deleted(
     boot: &mut Boot,
     deadline: Duration,

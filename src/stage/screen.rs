@@ -16,7 +16,7 @@ const REFRESH: Duration = Duration::from_millis(400);
 const WIDTH: usize = 80;
 pub(crate) const ROWS: usize = 24;
 
-/// Most rows of an error and of a remedy, so that the essentials fit above them. The events have the whole text.
+/// Most rows of an error and of a remedy, so that the summary for bug reports fits above them. The events have the whole text.
 const ERROR_ROWS: usize = 8;
 const REMEDY_ROWS: usize = 6;
 

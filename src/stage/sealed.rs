@@ -1,7 +1,7 @@
-//! Completes the kernel command line of a signed image, which is the same for all machines.
+//! Completes the kernel command line after a boot from the *signed image*, the EFI program for Secure Boot.
 //!
-//! DHCP adds the address. Then a first agent finds out from the signed data what the machine must run, and either its
-//! line replaces ours, or its kernel does.
+//! That image has the same command line for all machines, so DHCP adds the address. Then a first agent finds out from the
+//! signed data what the machine must run. PID 1 either adopts the resulting command line, or starts another kernel by kexec.
 
 mod enrol;
 
@@ -66,7 +66,7 @@ pub(crate) fn add_lease(boot: &mut Boot, mac: Mac, lease: &Lease) -> anyhow::Res
 pub(crate) fn check(boot: &mut Boot, deadline: Duration) -> Result<(), PhaseError> {
     let Checked { image, line, runs, kexec } = until(boot, deadline, |view| view.checked.clone())?;
     boot.end_agent();
-    // Only now, so that the operator's choice of the image decides which machines enrol.
+    // Enrol only after the check, so that the operator's choice of the image decides which machines enrol.
     if runs
         && NotEnrolled::on(&line).is_none()
         && let Err(reason) = enrol(boot, &line)

@@ -76,6 +76,7 @@ fn hides_labels() -> bool {
 }
 
 /// Whether the root's policy may deny the network to the reader, which stays in the kernel's domain.
+/// The reader is the process that fetches the missing chunks of a root that is mounted early.
 pub(crate) fn may_deny_reader(boot: &Boot) -> bool {
     let root = RootDir::open(Path::new(SYSROOT)).ok().filter(|_| selinux::is_in_kernel());
     let Some(config) = root.and_then(|root| root.selinux_config()) else { return false };

@@ -35,7 +35,7 @@ pub(crate) fn is_pending() -> bool {
 }
 
 /// Kills the processes that systemd has spared, and unmounts the filesystems that it has passed on.
-/// Returns what the new `/run` needs from the old one.
+/// Returns the records of active volumes and arrays, which the new `/run` needs from the old one.
 pub(crate) fn end_previous() -> anyhow::Result<Records> {
     // `kill` fails if there are no processes.
     let _ = kill(Pid::from_raw(-1), Signal::SIGKILL);
@@ -44,7 +44,8 @@ pub(crate) fn end_previous() -> anyhow::Result<Records> {
     Ok(records)
 }
 
-/// Resets the network, and frees the memory of the previous system. What that system has prepared becomes the state directory.
+/// Resets the network, and frees the memory of the previous system.
+/// The files that the previous system has prepared for this boot become the state directory.
 ///
 /// The kernel's filesystems and `/run` must be mounted.
 pub(crate) fn take_over(boot: &mut Boot, records: &Records) -> anyhow::Result<()> {

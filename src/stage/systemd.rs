@@ -84,7 +84,7 @@ pub(crate) fn write_units(run: &Path, state: &Path, nic: &Nic) -> io::Result<()>
     managers::write(run, &links.unwrap_or_else(of_stage))
 }
 
-/// Writes `bootfabric-root.target`. If the root at `root` `is_lazy`, the target waits for it. Safe to repeat.
+/// Writes `bootfabric-root.target`. With `is_lazy`, `root` is still downloading, and the target waits for it. Safe to repeat.
 pub(crate) fn write_root_units(run: &Path, root: &Path, is_lazy: bool) -> io::Result<()> {
     let units = run.join("systemd/system");
     fs::create_dir_all(&units)?;

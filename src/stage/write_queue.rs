@@ -21,7 +21,7 @@ pub(crate) struct Queue {
 }
 
 impl Queue {
-    /// Adds a line, unless the queue is full.
+    /// Adds a line, unless the queue is full. Drops a line with `is_progress` when the queue is half full.
     pub(crate) fn push(&mut self, line: Vec<u8>, is_progress: bool) {
         let level = if is_progress { PROGRESS_LEVEL } else { MAX_WAITING };
         if self.bytes.len() + line.len() <= level {

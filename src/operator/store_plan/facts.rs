@@ -1,4 +1,7 @@
 //! The inputs of the [plan](super::plan) that decides what a store fetches, keeps and deletes.
+//!
+//! A *release* here is one version of an image for one architecture. A *spare* release is an older one that no machine uses.
+//! It stays only while the disk has room.
 
 use fabric::id::{BlobId, ObjectId};
 use fabric::store::MAX_BLOBS;
@@ -35,9 +38,9 @@ impl StoreFacts {
         Self { role, own, staged: None, releases: Vec::new(), roots: Vec::new() }
     }
 
-    /// Records that the releases of `plan` are deleted, which has `freed` bytes and left this number of `blobs`.
+    /// Updates the facts after the deletions of `plan`. `freed` is in bytes, and `blobs` counts the remaining blobs.
     ///
-    /// The disk is not measured again, because a deleted blob uses space until the exchange has closed it.
+    /// The disk is not measured again, because a deleted blob uses space until the chunk exchange has closed its file.
     pub fn record(&mut self, plan: &Plan, freed: u64, blobs: usize) {
         let deleted = plan.deleted();
         self.releases.retain(|release| !deleted.contains(&release.id));
@@ -69,7 +72,7 @@ pub struct DiskSpace {
     pub total: u64,
     /// The bytes that the store can still take.
     pub available: u64,
-    /// The bytes that the store lacks of all boot blobs in use, and of the roots that this machine may run.
+    /// The bytes still to download: of all boot blobs in use, and of the roots that this machine may run.
     pub missing: u64,
     /// The number of blobs in the store.
     pub blobs: usize,

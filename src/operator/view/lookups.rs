@@ -1,4 +1,4 @@
-//! What a plan reads only if it needs it, because that is slow, asks the node, or runs another program.
+//! Queries that the plan of a command makes only on demand, because they are slow, ask the node, or run another program.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;
@@ -34,10 +34,10 @@ pub struct Reviewed {
 
 /// The roots of an old and a new version.
 pub trait RootPair {
-    /// Returns the distribution of the old one.
+    /// Returns the distribution of the old root.
     fn os(&self) -> &Os;
 
-    /// Describes the owners of files below `path` that have other ids in the new one.
+    /// Describes the owners of files below `path` whose numeric ids differ in the new root.
     fn shifts_in(&self, path: &str) -> Vec<String>;
 }
 
@@ -77,13 +77,13 @@ pub trait Lookups {
     /// Returns the secret file `name` from `--secret-command`; `None` without that option.
     fn secret(&self, name: &str) -> anyhow::Result<Option<Vec<u8>>>;
 
-    /// Returns a random secret, for the list or as an admission key.
+    /// Returns a random secret, for use as an admission key or to derive the keys of listed machines.
     fn new_secret(&self) -> anyhow::Result<Secret>;
 
     /// Explains why the view has no node.
     fn why_no_node(&self) -> anyhow::Error;
 
-    /// Returns the number of each machine's boot.
+    /// Returns the id of each machine's current boot.
     fn boots(&self) -> anyhow::Result<BTreeMap<Mac, u32>>;
 
     /// Returns what the node sees of members; nothing without a node.

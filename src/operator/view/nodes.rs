@@ -52,14 +52,14 @@ pub struct LocalNode {
     pub addressing: Addressing,
     /// Whether machines ask the site's DHCP server for addresses, and get none.
     pub waits_for_site: bool,
-    /// Why the fabric refuses it.
+    /// Why the fabric refuses this node, if it does.
     pub refusal: Option<String>,
     /// Whether it has had peers in an earlier run. It may then have forgotten machines, as after a power failure.
     pub has_restarted: bool,
 }
 
 impl LocalNode {
-    /// Returns itself and its peers.
+    /// Returns this node and its peers.
     pub(crate) fn all(&self) -> impl Iterator<Item = &Node> {
         std::iter::once(&self.own).chain(&self.peers)
     }

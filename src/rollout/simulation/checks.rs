@@ -1,4 +1,6 @@
-//! What must hold in every simulation: after each decision, after each event, and when the machines have come to rest.
+//! The invariants of the rollout simulation, checked after each decision, after each event, and when all machines are idle.
+//!
+//! Machines and nodes are indexes, such as `me`. A *step* is a machine's report of its progress in a rollout.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -9,7 +11,7 @@ use crate::status::{RolloutMachine, RolloutStatus, RolloutVerdict};
 use crate::upgrade::{FIRST_PAUSE, LONGEST_PAUSE, Next, Reboot, SOAK_PAUSE, Task};
 use crate::{Action, Kind, Rollout, State, Step, Waves};
 
-/// What the simulations must reach between them, so that they cannot pass by doing nothing.
+/// Cases that at least one seed must reach, so that the simulations cannot pass by doing nothing.
 ///
 /// A case that fewer than one seed in a hundred reaches belongs in [`scenarios`](super::scenarios) instead.
 pub(super) const NOTABLE: [&str; 11] = [
@@ -48,7 +50,7 @@ impl World {
         );
     }
 
-    /// Checks what a machine's core has decided. Its step was `before`; `is_new` says whether `next` begins now.
+    /// Checks what a machine's `Upgrade` has decided. Its step was `before`; `is_new` says whether `next` begins now.
     pub(super) fn check_decision(&mut self, me: usize, before: Step, next: &Next, is_new: bool) {
         let now = self.now;
         let step = self.machines[me].written.step;
@@ -160,8 +162,9 @@ impl World {
         }
     }
 
-    /// Whether the operator has said that the others shall not wait for a drained machine: by `skip`, or by `finish` and a
-    /// rollout without it. Nor can the others wait for one that has lost its step.
+    /// Whether a drained machine is exempt from the limit of machines that are down.
+    ///
+    /// The operator exempts it by `skip`, or by `finish` and a rollout without it. Losing its step exempts it too.
     fn is_excused(&self, me: usize) -> bool {
         if self.machines[me].has_lost_step {
             return true;

@@ -1,4 +1,6 @@
 //! A simulated machine: its boots, the driver of its [`Upgrade`], and the effects of the tasks.
+//!
+//! Machines and nodes are indexes, such as `me`. A *step* is a machine's report of its progress in a rollout.
 
 use std::collections::BTreeSet;
 use std::rc::Rc;
@@ -38,7 +40,7 @@ impl View {
         Self { online: (2 << machines) - 1, ..Self::default() }
     }
 
-    /// Takes what `other` knows better; false if that is nothing.
+    /// Copies the newer data of `other`. Returns whether anything changed.
     pub(super) fn merge(&mut self, other: &Self) -> bool {
         let mut is_new = other.signed > self.signed;
         self.signed = self.signed.max(other.signed);
@@ -190,7 +192,7 @@ impl World {
         self.signed[..self.views[node].signed].last()
     }
 
-    /// Lets a machine's core decide, and does what it says.
+    /// Polls a machine's `Upgrade`, checks its decision, and starts the task that it returns.
     pub(super) fn poll(&mut self, me: usize, ended: Option<Outcome>) {
         let applied = self.follow_settings(me);
         let view = &self.views[me];
@@ -403,7 +405,7 @@ impl World {
         (0..self.machines.len()).find(waits).inspect(|me| self.reset(*me)).is_some()
     }
 
-    /// Lets a neighbour answer a machine's firmware, and note what it sees.
+    /// Lets a neighbour choose the version that a machine's firmware boots. The neighbour also updates the machine's step.
     fn load_kernel(&mut self, me: usize) {
         let neighbours = self.neighbours(me);
         let Some(responder) = self.random.choice(neighbours) else {

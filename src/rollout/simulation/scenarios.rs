@@ -1,4 +1,6 @@
 //! Cases that few seeds reach, each as a fixed sequence of faults. The checks of the random simulations apply here too.
+//!
+//! A *step* is a machine's report of its progress in a rollout.
 
 use std::time::Duration;
 
@@ -16,7 +18,7 @@ const NEW: &str = VERSIONS[1];
 /// Long enough to drain and to reboot, if a machine does not wait.
 const LONG_WAIT: Duration = Duration::from_secs(120);
 
-/// Returns two machines that have just learned of a rollout by kexec.
+/// Returns a world of two machines that have just learned of a rollout that reboots by kexec.
 fn start_rollout(defect: Option<Defect>) -> World {
     let mut world = World::calm(2);
     world.defect = defect;

@@ -1,4 +1,4 @@
-//! Worlds whose operator changes the configuration in waves: the commands, the systems of the machines, and their checks.
+//! Simulates rollouts of a configuration: the operator's commands, how machines apply a change, and the checks.
 //!
 //! A generation has the [quality](Quality) of a version. Every third one changes the kernel arguments, and so does one
 //! whose kernel panics.
@@ -12,7 +12,7 @@ use crate::operator::{Amount, RolloutChange, Situation};
 use crate::upgrade::{Applied, TrialState};
 use crate::{Action, Candidate, Generations, Rollout, State, Step};
 
-/// What these simulations must reach between them.
+/// Cases that at least one seed of these simulations must reach.
 pub(super) const NOTABLE: [&str; 10] = [
     "a busy machine",
     "a change that is undone",
@@ -76,7 +76,7 @@ impl World {
         }
     }
 
-    /// Lets a machine begin to apply the settings that it wants. Returns what it has, unless it is changing.
+    /// Lets a machine begin to apply the settings that it wants. Returns its applied state; `None` during a change.
     pub(super) fn follow_settings(&mut self, me: usize) -> Option<Applied> {
         self.known_by(me)?.as_waves()?;
         let candidate = self.machines.get(me)?.node()?.upgrade.memory().candidate();

@@ -173,6 +173,7 @@ impl World {
         }
     }
 
+    /// Returns the index of the operator's node.
     pub(super) fn operator(&self) -> usize {
         self.machines.len()
     }
@@ -183,11 +184,12 @@ impl World {
         if self.is_calm { Quality::Good } else { self.qualities[number] }
     }
 
-    /// Whether something goes wrong that does so in `percent` of the cases, until the faults end.
+    /// Returns true with a probability of `percent`, and always false once the faults have ended.
     pub(super) fn is_unlucky(&mut self, percent: u32) -> bool {
         !self.is_calm && self.random.u32(0..100) < percent
     }
 
+    /// Returns a random duration of at most `most` seconds.
     pub(super) fn seconds(&mut self, most: u64) -> Duration {
         Duration::from_secs(self.random.u64(0..=most))
     }
@@ -264,13 +266,13 @@ impl World {
         has_changed
     }
 
-    /// Updates which nodes `me` takes for online; false if it was right.
+    /// Updates which nodes `me` believes to be online. Returns whether that changed.
     pub(super) fn notice(&mut self, me: usize, neighbours: &[usize]) -> bool {
         let online = neighbours.iter().fold(1 << me, |online, other| online | 1 << other);
         std::mem::replace(&mut self.views[me].online, online) != online
     }
 
-    /// Copies to `me` what `other` knows better; false if that is nothing.
+    /// Copies the newer data of the node `other` to `me`. Returns whether anything changed.
     pub(super) fn learn(&mut self, me: usize, other: usize) -> bool {
         let [mine, theirs] = self.views.get_disjoint_mut([me, other]).unwrap();
         let is_new = mine.merge(theirs);

@@ -7,7 +7,8 @@
 //!           failed → returned             with the active configuration, and a reboot if that needs one
 //! ```
 //!
-//! The machine records the settings that it wants in its [`PersistedState`]. The driver applies them, and reports the result.
+//! The machine records the settings that it wants in its [`PersistedState`]. The driver, the node's code that polls this
+//! state machine, applies them and reports the result. *The waves* means the rollout of a configuration as a whole.
 
 #[cfg(test)]
 mod tests;
@@ -34,7 +35,7 @@ pub(super) struct ConfigMemory {
     pending_reboot: Option<u32>,
     /// Whether the machine has changed its settings since it booted. Keeps one change from rebooting the machine twice.
     may_reboot: bool,
-    /// Whether the machine has kept its jobs in this turn. What needs a reboot then waits for the next one.
+    /// Whether the machine has kept its jobs in this turn. A change that needs a reboot then waits for a later reboot.
     #[serde(default)]
     is_undisturbed: bool,
 }
@@ -47,7 +48,7 @@ impl<'a> Observation<'a> {
 }
 
 impl Applied {
-    /// Whether the machine has undone its candidate. What it has undone of the active settings is no fault of the waves.
+    /// Whether the machine has undone its candidate. Undoing the active settings is no failure of the rollout.
     fn has_undone_candidate(&self) -> bool {
         self.candidate.is_some() && self.trial == TrialState::Undone
     }

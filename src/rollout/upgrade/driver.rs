@@ -1,4 +1,6 @@
-//! The inputs and outputs of the [`Upgrade`](super::Upgrade) state machine, which its driver exchanges with it.
+//! The inputs and outputs of the [`Upgrade`](super::Upgrade) state machine.
+//!
+//! The *driver* is the code that polls the state machine and runs its tasks: the node, or the simulation in tests.
 
 use std::time::Duration;
 
@@ -27,7 +29,7 @@ pub struct Observation<'a> {
     pub applied: Option<&'a Applied>,
 }
 
-/// How far a machine's system has a configuration.
+/// How far a machine has applied a configuration to its system.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Applied {
     /// The settings, if they are not the active ones.
@@ -56,7 +58,7 @@ pub enum TrialState {
     Undone,
 }
 
-/// A root in a machine's memory, which no node has that [stays up longer](crate::FabricState::stays_longer).
+/// A root in this machine's RAM, of which no node that [stays up longer](crate::FabricState::stays_longer) has a copy.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct LastCopy {
     /// Name and version of its image.
@@ -75,17 +77,17 @@ pub enum Task {
     Announce(Step),
     /// Runs the drain command.
     Drain,
-    /// Loads the kernel of this version for kexec, with [the memory](super::PersistedState::after_kexec) for the next boot.
+    /// Loads the kernel of this version for kexec, with [the state](super::PersistedState::after_kexec) for the next boot.
     Load(String),
     /// Loads the kernel that the machine would boot anyway, with the arguments of its present configuration.
     LoadConfigured,
-    /// Prepares a soft reboot into the target, with the same memory. It fails if the machine needs a full reboot.
+    /// Prepares a soft reboot into the target, and passes on the same state as `Load`. Fails if the machine needs a full reboot.
     LoadSoft,
     /// Reboots the machine. It ends only if that fails.
     Reboot(Reboot),
     /// Hands the node over to the program of the target. It ends only if that fails before the node stops.
     HandOver,
-    /// Hands the node over to the program that it ran before its turn, and ends in the same case.
+    /// Hands the node back to the program that it ran before its turn. It ends only if that fails before the node stops.
     HandBack,
     /// Runs the health checks of the rollout with this id.
     Check(u32),

@@ -1,12 +1,12 @@
 //! The turn of a machine whose node changes its program, while the system keeps running.
 //!
-//! A handover ends the process that decides here. The next process learns the outcome from the program that it is:
+//! A handover ends the process that runs this code. The next process learns the outcome from its own program:
 //! the observed version is the rollout's target only if the handover has succeeded.
 
 use super::{Flow, KEEPS_RESTARTING, MOST_DRAINS, Observation, Task, Upgrade};
 use crate::{Progress, Rollout, State};
 
-/// The reason of a node that runs its earlier program, and has no other reason.
+/// The default failure of a node that still runs its earlier program.
 const NOT_TAKEN_OVER: &str = "the new program did not take over: see `journalctl -u 'bootfabric*'`";
 /// Why a node is not healthy after its handover, although its system may be.
 const NO_PEERS: &str = "its node reaches no other node";

@@ -1,4 +1,6 @@
 //! What a machine remembers of its turn, across restarts of its node and across kexec.
+//!
+//! Other comments call this state the machine's *memory*. Its *step* is the progress report that the machine publishes.
 
 use serde::{Deserialize, Serialize};
 
@@ -6,7 +8,7 @@ use super::config::ConfigMemory;
 use super::{MAX_REASON, NOT_APPLIED, Observation};
 use crate::{Baseline, HealthCriterion, Rollout, State, Step, Summary};
 
-/// The kind of a machine's reason, where a rule depends on it. Nodes send it to each other: add variants at the end.
+/// Classifies why a machine waits or fails, where a rule depends on that. Nodes exchange it: add variants at the end.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
 pub enum Trouble {
@@ -45,7 +47,7 @@ pub struct PersistedState {
     /// Whether the node hands over in this turn, so that the machine is neither drained nor rebooted.
     #[serde(default)]
     pub is_handover: bool,
-    /// How many processes have continued the present drain, or step of a handover. Each of them begins its time again.
+    /// How often the node has restarted during the current drain, or step of a handover. Each restart resets the timeout.
     #[serde(default)]
     pub(super) restarts: u32,
     /// Set while the machine returns to service.
@@ -104,7 +106,7 @@ impl PersistedState {
         memory.with_candidate(self.candidate())
     }
 
-    /// Returns why the machine is not healthy yet, if a part that worked before its turn does not work.
+    /// Returns why the machine is not healthy yet, such as a mount that worked only before its turn.
     pub(super) fn missing_part(&self, rollout: &Rollout, seen: &Observation<'_>) -> Option<String> {
         match rollout.proof() {
             HealthCriterion::Booted => {
@@ -130,6 +132,7 @@ impl PersistedState {
 /// The resume command that a machine runs, and what it reports afterwards.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) struct Exit {
+    /// The rollout whose resume command runs.
     pub(super) by: Summary,
     pub(super) step: Step,
     pub(super) why: String,

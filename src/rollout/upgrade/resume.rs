@@ -10,7 +10,7 @@ use crate::{State, Step, Summary};
 const RESUME_ATTEMPTS: u32 = 3;
 
 impl Upgrade {
-    /// Returns the rollout that has this machine down. If that is forgotten, the current one's resume command has to do.
+    /// Returns the rollout that drained this machine. If that is unknown, uses the current rollout's resume command.
     pub(super) fn drained_by(&self, seen: &Observation<'_>) -> Summary {
         let id = self.memory.step.rollout;
         seen.rollouts.iter().find_map(|rollout| rollout.summary_for(id, seen.mac)).unwrap_or_else(|| {
@@ -37,7 +37,7 @@ impl Upgrade {
     pub(super) fn resume(&mut self, mut exit: Exit, seen: &Observation<'_>) -> Flow {
         let current = seen.progress.as_ref().map(|progress| progress.rollout);
         let failure = match (self.run(Task::Resume(exit.by.clone()))?, current) {
-            // It may have work again, which a rollback would end.
+            // The machine may run jobs again, which a rollback would kill.
             (Err(Failure::InService(why)), Some(rollout)) if exit.step.state == State::Healthy => {
                 return self.end_turn(self.alarm(rollout), &why);
             }
@@ -65,7 +65,7 @@ impl Upgrade {
             self.memory.step.state = State::Failed;
         }
         if let Some(rollout) = current {
-            // The operator may have started it to correct the command.
+            // The operator may have started the current rollout to correct the resume command.
             exit.by = rollout.own_summary(seen.mac);
             self.memory.exit = Some(exit);
         }

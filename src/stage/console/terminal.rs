@@ -74,6 +74,7 @@ impl Terminal {
         Ok(file)
     }
 
+    /// Queues `text` and writes what it can. A queue that fills up drops text with `is_progress` first.
     pub(super) fn write(&mut self, text: &str, is_progress: bool) {
         if self.file.is_some() {
             self.queue.push(text.into(), is_progress);
@@ -102,7 +103,7 @@ impl Terminal {
     }
 }
 
-/// Waits for the kernel's buffer on a thread, because `tcdrain` has no timeout.
+/// Returns whether the kernel has sent its buffer by `end`. Waits on a thread, because `tcdrain` has no timeout.
 fn is_sent_by(file: &File, end: Instant) -> bool {
     let Ok(file) = file.try_clone() else { return false };
     let (done, result) = mpsc::sync_channel(1);

@@ -195,7 +195,7 @@ fn finish(boot: &mut Boot) -> Result<(), PhaseError> {
 }
 
 /// Writes the release that boots into the spare slot, and returns the device with its root.
-/// The disk still starts the other version: the node changes that.
+/// The disk still boots the version in the other slot, until the node switches the slots.
 pub(crate) fn fill_slot(boot: &mut Boot, slots: &Slots) -> Result<PathBuf, PhaseError> {
     let (image, release) = release(boot)?;
     let line = boot.raw_line.clone();

@@ -11,8 +11,9 @@ const CABLE: &str = "check the cable and the switch port";
 /// What is known about the NICs.
 #[derive(Default)]
 pub(super) struct Findings {
-    /// The interfaces, with their own addresses.
+    /// The interfaces, with their original MAC addresses.
     pub(super) present: Vec<Nic>,
+    /// The MAC address of the boot NIC, if the kernel command line names one.
     pub(super) wanted: Option<Mac>,
     /// Whether other NICs with a link were tried in place of the wanted one.
     pub(super) has_stand_ins: bool,

@@ -1,7 +1,7 @@
 //! Finds the boot NIC if Linux gives it another MAC address than the firmware did, as with USB docks.
 //!
 //! The DHCP server, the switch and the fabric know the machine by the firmware's address, so the NIC must take it. All
-//! NICs get that address for a trial. The one over which a node answers keeps it, and the others get their own back.
+//! NICs get that address for a test, as *stand-ins*. The one over which a node answers keeps it; the others get their own back.
 
 use std::time::Duration;
 
@@ -21,10 +21,10 @@ const GRACE: Duration = Duration::from_secs(5);
 /// How many nodes are tried.
 const MAX_PEERS: usize = 5;
 
-/// Gives the firmware's address to all NICs while none has it by itself. `deadline` is that of the phase.
+/// Assigns the firmware's MAC address to all NICs, if none has it as its own. `deadline` is that of the phase.
 pub(super) fn update(boot: &mut Boot, deadline: Duration) {
     let Some(wanted) = boot.line.mac else { return };
-    // The line on a disk names the NIC of an earlier boot, which may be in another machine by now.
+    // The kernel command line on a disk names the NIC of an earlier boot, which may have moved to another machine.
     if boot.line.address.is_none() && !sealed::needs_lease(boot) {
         return;
     }
@@ -67,7 +67,7 @@ pub(super) fn may_be_boot_nic(boot: &mut Boot, nic: &Nic) -> bool {
     is_reached
 }
 
-/// Ends the trial: every NIC but the one that the machine boots over gets its own address back.
+/// Ends the test: every NIC but the one that the machine boots over gets its own MAC address back.
 pub(crate) fn end(boot: &mut Boot) {
     let StandIns { nics, .. } = std::mem::take(&mut boot.stand_ins);
     let chosen = boot.nic.as_ref().map(|nic| (nic_of(&nic.name).0, nic.mac));
@@ -87,7 +87,7 @@ pub(crate) fn end(boot: &mut Boot) {
     }
 }
 
-/// Sets the NIC down first, because most drivers refuse the change otherwise.
+/// Changes a NIC's MAC address. Sets the NIC down first, because most drivers refuse the change otherwise.
 fn set_address(nic: &Nic, mac: Mac) -> anyhow::Result<()> {
     netlink::set_up(nic.index, false)?;
     Ok(netlink::set_mac_address(nic.index, mac)?)

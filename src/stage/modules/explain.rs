@@ -28,7 +28,7 @@ pub(super) struct Drivers<'a> {
 }
 
 impl Drivers<'_> {
-    /// Explains the `orphans`. Returns `None` if there are none.
+    /// Explains why the NICs in `orphans` have no interface. Returns `None` if there are none.
     pub(super) fn diagnose(&self, orphans: &[NicWithoutInterface]) -> Option<Diagnosis> {
         let nics: Vec<String> = orphans.iter().map(|orphan| self.describe(orphan)).collect();
         (!nics.is_empty()).then(|| Diagnosis { nics: nics.join("; "), remedy: self.remedy(orphans) })

@@ -8,7 +8,7 @@ pub(super) fn modaliases() -> BTreeSet<String> {
     modaliases_below(Path::new("/sys"))
 }
 
-/// Reads them from `uevent`, as udev does: the devices of some buses, such as `auxiliary`, have no file `modalias`.
+/// Reads the modaliases from `uevent`, as udev does. Devices on some buses, such as `auxiliary`, have no file `modalias`.
 fn modaliases_below(sys: &Path) -> BTreeSet<String> {
     let on_buses = entries(&sys.join("bus")).into_iter().flat_map(|bus| entries(&bus.join("devices")));
     let in_classes = entries(&sys.join("class")).into_iter().flat_map(|class| entries(&class));

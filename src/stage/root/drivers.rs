@@ -1,4 +1,4 @@
-//! Loads the modules of the root mode in a thread. XFS can take seconds, in which the boot need not wait.
+//! Loads the kernel modules of the root mode in a thread. XFS can take seconds to load, and the boot continues meanwhile.
 //!
 //! The mode is certain only when the agent has the release. So loading begins before the phase `link` with the likely
 //! mode, and the phase `drivers` adds what another mode needs.
@@ -44,7 +44,7 @@ pub(crate) fn finish(boot: &mut Boot, _: Duration) -> Result<String, PhaseError>
     })
 }
 
-/// Passes on the agent's events until the thread has ended. Returns the modules that it was for.
+/// Runs the event loop until the thread has ended. Returns the modules that the thread tried to load.
 fn wait(boot: &mut Boot) -> Vec<&'static str> {
     let Some(loading) = boot.loading.take() else { return Vec::new() };
     while !loading.is_finished() {

@@ -10,7 +10,7 @@ use model::kernel_features::{FILE, Features};
 use crate::boot::Boot;
 use crate::phase::PhaseError;
 
-/// Checks the root mode of this boot against the features in the first stage.
+/// Checks the root mode of this boot against the kernel features that are recorded in the first stage.
 pub(super) fn check(boot: &Boot) -> Result<(), PhaseError> {
     let read = fs::read(FILE).ok().and_then(|bytes| serde_json::from_slice::<Features>(&bytes).ok());
     let (Some(kernel), Some(mode)) = (read, boot.root_kind().in_memory()) else { return Ok(()) };

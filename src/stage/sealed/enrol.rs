@@ -1,4 +1,4 @@
-//! Enrols the fabric's keys in firmware that is in setup mode, if the signed image carries them.
+//! Enrols the fabric's Secure Boot keys in firmware that is in setup mode, if the signed EFI image that has booted carries them.
 
 use std::path::Path;
 use std::{fs, io};
@@ -57,7 +57,7 @@ fn started_roms() -> Option<Vec<[u8; 32]>> {
     log.map_or_else(|_| (!Path::new(TPM).exists()).then(Vec::new), |log| event_log::option_roms(&log))
 }
 
-/// Writes the keys, unless they would stop one of the `roms`.
+/// Writes the keys, unless Secure Boot would then block an option ROM. `roms` has the hashes of the option ROMs.
 fn write(
     variables: &Variables,
     updates: &Updates,
@@ -65,7 +65,7 @@ fn write(
     warn: &mut dyn FnMut(&str),
 ) -> Result<(), NotEnrolled> {
     let [db, _, pk] = updates.each_ref().map(|update| signatures::of_update(update));
-    // Some firmware stays in setup mode until its menu has been used, so the key decides, or the reboots would not end.
+    // Some firmware reports setup mode until its menu has been used. Check the platform key first, to avoid a reboot loop.
     match variables.read(PK).ok().flatten().filter(|key| !key.is_empty()) {
         Some(key) if signatures::decode(&key) == pk => return Err(NotEnrolled::SwitchedOff),
         Some(_) => return Err(NotEnrolled::NotInSetupMode),
