@@ -7,6 +7,7 @@
 //! | `warewulf`, `ansible` | reading Warewulf's nodes.conf, and Ansible's inventories |
 //! | `dhcpd`, `dnsmasq`, `kea` | reading the host lists of DHCP servers, and `/etc/ethers` |
 //! | `hosts` | which hosts of those lists are one machine, or its BMC |
+//! | `site` | the settings that let the imported DHCP server keep assigning addresses |
 //! | `files` | the files that another one includes, and the numbers of their lines |
 //! | `subnets` | where addresses may lie |
 //! | `values`, `mended` | the values and names that all have |

@@ -9,13 +9,14 @@
 //! | [`efi`] | UEFI variables |
 //! | [`elf`] | ELF files: machine, linkage, sections |
 //! | [`file_head`] | reading files with a limit on their size |
+//! | [`inhibitors`] | the programs that block a shutdown |
 //! | [`initrd`] | the initramfs that the kernel has kept |
 //! | [`interface`] | network interfaces and their addresses |
 //! | [`jobs`] | whether jobs of a workload manager run |
 //! | [`kernel_log`] | the last messages of the kernel |
 //! | [`kexec`] | reboots, with and without firmware |
 //! | [`little_endian`] | numbers in the headers of files |
-//! | [`mac`] | Ethernet addresses |
+//! | [`mac`] | MAC addresses |
 //! | [`memory`] | the memory of this machine |
 //! | [`module_index`] | the index of a kernel's modules |
 //! | [`neighbour_table`] | the limits of the kernel's ARP table |

@@ -13,10 +13,10 @@
 //! | `probe`, `check` | what a disk holds, and whether it may be erased |
 //! | `signature`, `tables` | the signatures and partition tables of other programs |
 //! | `layout`, `gpt` | the plan, and the partition table |
-//! | `mke2fs`, `fat`, [`loader`], `partitions` | filesystems, boot loader, the kernel's partitions |
+//! | `mke2fs`, `fat`, [`loader`], `grub`, `partitions` | filesystems, boot loader, the kernel's partitions |
 //! | `fstab` | `/etc/fstab` of a root that was made for another machine |
 //! | [`new_root`] | the changes that every root needs before its first start |
-//! | `image`, `line` | the blobs and the kernel command line that are installed |
+//! | `image` | the blobs and the kernel command line that are installed |
 //! | `prepare`, `finish` | the work before and after store and root are filled |
 //! | `install` | `image install`: copies an image that is complete |
 //! | `step` | the first stage: the agent fills the disk while chunks arrive |

@@ -25,6 +25,7 @@
 //! | [`node_options`] | the options that a node starts with |
 //! | [`paths`] | the paths that several processes have in common |
 //! | [`ports`] | the ports that a node listens on |
+//! | [`program`] | the hash and version of the program in a first stage |
 //! | [`root_memory`] | the memory that a machine needs for a release |
 //! | [`secrets`] | finding keys and passwords in files that are published |
 //! | [`secure_boot`] | what a fabric with Secure Boot signs and records |

@@ -10,7 +10,7 @@
 //! | `store/shells/` | the changes of `image shell` that are not saved yet; in no backup and no copy |
 //! | `store/warnings/` | the warnings of each image's last build; in no backup |
 //! | `copies.json` | which configuration each of the operator's copies was |
-//! | `fabric.toml` | the public [`description`] of the fabric; in no backup and no copy |
+//! | `fabric.toml` | the public [`description`] of the fabric; in no backup |
 //! | `secret-command.json` | the last `--secret-command`; in no backup and no copy |
 //! | `bmc/` | passwords and pinned keys of BMCs; in no backup and no copy |
 //! | `proposers/` | the refused proposals of each proposer; in no backup and no copy |
