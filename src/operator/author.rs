@@ -1,6 +1,6 @@
 //! Who signs a change, and who approves it.
 
-use fabric::trust::Operator;
+use fabric::trust::{Operator, OperatorId};
 
 use crate::policy::Policy;
 use crate::secrecy::Access;
@@ -58,6 +58,16 @@ impl Author {
         match &self.approver {
             Approver::Owner => None,
             Approver::Person { proposer } | Approver::Policy { proposer, .. } => Some(proposer),
+        }
+    }
+
+    /// Whether an earlier change is this author's own. The key `signer` has signed it, perhaps for a `proposer`.
+    #[must_use]
+    pub(crate) fn has_made(&self, signer: OperatorId, proposer: Option<&str>) -> bool {
+        match self.proposer() {
+            // The approver's key signs for many proposers.
+            Some(own) => proposer == Some(own),
+            None => self.key.as_ref().is_ok_and(|key| key.grant().operator() == signer),
         }
     }
 

@@ -108,7 +108,6 @@ impl TakenBack {
         files: &ConfigurationFiles,
     ) -> Option<Self> {
         let fabric = planner.view.fabric;
-        let key = planner.key().ok()?;
         let candidate = fabric.last_candidate()?;
         let changed =
             planner.author.access().open(&settings::configuration_files(&fabric.store, &candidate).ok()?);
@@ -130,10 +129,7 @@ impl TakenBack {
             let author = author(&known.operator_name, proposer.as_deref());
             (known.operator, proposer, author)
         };
-        let is_own = match planner.author.proposer() {
-            Some(own) => proposer.as_deref() == Some(own),
-            None => operator == key.grant().operator(),
-        };
+        let is_own = planner.author.has_made(operator, proposer.as_deref());
         Some(Self { generation: candidate.generation, author, is_own })
     }
 }
@@ -147,8 +143,8 @@ impl Losses {
         files: &ConfigurationFiles,
     ) -> anyhow::Result<Self> {
         let fabric = planner.view.fabric;
-        let key = planner.key()?;
-        let own = key.grant().operator();
+        // Without a key, the operator's own changes would look like those of others.
+        planner.key()?;
         let logged = planner.view.lookups.history()?;
         let copy = logged.0.iter().find(|(id, _)| Some(*id) == copied).map(|(_, known)| known.clone());
         let chain = logged.leading_to(fabric.settings_id()?);
@@ -167,16 +163,12 @@ impl Losses {
         let repeated = TakenBack::find(planner, &chain, &history, files);
         let mut losses = Self { name, is_unrelated, repeated, ..Self::default() };
         let log = Reader::new(&fabric.heads, &fabric.store, fabric.trust_root);
-        let proposer = planner.author.proposer();
         let mut note_key = |id: Option<ObjectId>, key: OperatorId, name: &str| {
-            let is_own = match proposer {
-                // The approver's key signs for many proposers, so compare the proposer and not the key.
-                Some(proposer) => id.and_then(|id| log.proposer_of(id)).as_deref() == Some(proposer),
-                // A revoked key may be the one that this computer had before.
-                None => key == own || fabric.heads.is_revoked(key),
-            };
-            if !is_own {
-                losses.others.insert(author(name, id.and_then(|id| log.proposer_of(id)).as_deref()));
+            let proposer = id.and_then(|id| log.proposer_of(id));
+            // A revoked key may be the one that this computer had before.
+            let may_be_former_key = planner.author.proposer().is_none() && fabric.heads.is_revoked(key);
+            if !planner.author.has_made(key, proposer.as_deref()) && !may_be_former_key {
+                losses.others.insert(author(name, proposer.as_deref()));
             }
         };
         if is_unrelated {

@@ -256,13 +256,9 @@ pub(super) fn note_pending(
     let Some(pending) = fabric.pending_waves().filter(|waves| !waves.is_back()) else { return Ok(()) };
     let head = fabric.heads.get(&crate::waves::head()).context("the waves have no head")?;
     let signer = Printable::line(&head.operator_name).to_string();
-    let is_own = match planner.author.proposer() {
-        Some(proposer) => {
-            let latest = Reader::new(&fabric.heads, &fabric.store, fabric.trust_root).latest(&head.head.name);
-            latest.and_then(|decision| decision.proposer).as_deref() == Some(proposer)
-        }
-        None => head.operator == planner.key()?.grant().operator(),
-    };
+    let latest = Reader::new(&fabric.heads, &fabric.store, fabric.trust_root).latest(&head.head.name);
+    let proposer = latest.and_then(|decision| decision.proposer);
+    let is_own = planner.author.has_made(head.operator, proposer.as_deref());
     let generation = pending.to;
     if options.no_undo && !is_own {
         bail!(Refused::Outdated(format!(

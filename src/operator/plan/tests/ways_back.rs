@@ -127,3 +127,18 @@ fn the_same_files_are_signed_again_only_for_a_machine_that_has_failed_or_differs
     bench.machines[1].drift = Some(model::drift::Drift { named: vec!["/etc/motd".into()], more: 0 });
     assert_eq!(repeat(&mut bench), (true, "this overwrites what was changed on m2: /etc/motd".into()));
 }
+
+/// The undo cannot restore the removed build, so it signs the active files again instead of reversing the waves.
+#[test]
+fn a_job_does_not_repeat_undone_waves_whose_files_pin_a_removed_version() {
+    const PINNED: &str = "all.image = 'node@2'";
+    let harmful = format!("{PINNED}\nall.timezone = 'UTC'");
+    let bench = Bench::new("");
+    bench.set(&files(PINNED), &[]).unwrap();
+    bench.remove("2", true).unwrap();
+    bench.run(in_waves(&harmful)).unwrap();
+    bench.run(undo()).unwrap();
+    assert!(!bench.fabric().waves().is_some_and(|waves| waves.is_back()), "the waves are reversed");
+    let why = outdated(propose(&bench, &harmful, None));
+    assert!(why.contains("has taken this change back"), "{why}");
+}
