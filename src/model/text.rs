@@ -23,9 +23,14 @@ impl<'a> Printable<'a> {
         Self { text, keeps_lines: true }
     }
 
-    /// Returns the beginning of the text, in at most `bytes`.
+    /// Returns the text in at most `bytes`. If it is longer, an ellipsis replaces its end.
     pub fn within(self, bytes: usize) -> String {
-        Self { text: &self.text[..self.text.floor_char_boundary(bytes)], ..self }.to_string()
+        const ELLIPSIS: char = '…';
+        if self.text.len() <= bytes {
+            return self.to_string();
+        }
+        let end = self.text.floor_char_boundary(bytes.saturating_sub(ELLIPSIS.len_utf8()));
+        format!("{}{ELLIPSIS}", Self { text: &self.text[..end], ..self })
     }
 }
 
@@ -124,6 +129,7 @@ mod tests {
     #[test]
     fn foreign_text_cannot_reverse_a_line_and_is_cut_between_characters() {
         assert_eq!(Printable::lines("a\u{202e}b\r\nc").to_string(), "a b \nc");
-        assert_eq!(Printable::line("a\né").within(3), "a ");
+        assert_eq!(Printable::line("a\nééé").within(6), "a …");
+        assert_eq!(Printable::line("a\nééé").within(8), "a ééé");
     }
 }
