@@ -30,6 +30,9 @@ pub struct Link {
     pub master: Option<String>,
     /// The interface's MTU in bytes.
     pub mtu: u32,
+    /// Whether the configuration says `mtu = 1500`. Otherwise that value leaves the driver's own MTU, such as InfiniBand's 2044.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub forces_ethernet_mtu: bool,
     /// The interface's static addresses.
     pub addresses: BTreeSet<IpNet>,
     /// The routes over it.
@@ -174,6 +177,7 @@ impl Link {
             kind,
             master: None,
             mtu: ETHERNET_MTU,
+            forces_ethernet_mtu: false,
             addresses: BTreeSet::new(),
             routes: BTreeSet::new(),
             rules: BTreeSet::new(),
@@ -361,13 +365,15 @@ pub fn steps(old: &Links, new: &Links) -> Vec<Step> {
             (Kind::Bridge { .. }, None) => None,
             _ => Some(ETHERNET_MTU),
         };
-        // The driver chooses a new MTU with each mode. That MTU stays if `link.mtu` is the default, `ETHERNET_MTU`.
+        // The driver chooses a new MTU with each mode. That MTU stays unless the configuration sets one.
         let has_new_mode = link.mode != before.and_then(|before| before.mode);
         if has_new_mode {
             steps.push(Step::SetMode(name.clone(), link.mode.unwrap_or_default()));
         }
         let mtu = if has_new_mode { Some(ETHERNET_MTU) } else { mtu };
-        if !is_bond(new, link) && mtu != Some(link.mtu) {
+        let may_have_drivers_mtu = has_new_mode || before.is_none_or(|before| !before.forces_ethernet_mtu);
+        let needs_mtu = mtu != Some(link.mtu) || (link.forces_ethernet_mtu && may_have_drivers_mtu);
+        if needs_mtu && !is_bond(new, link) {
             steps.push(Step::SetMtu(name.clone(), link.mtu));
         }
         let (tuning, original) =

@@ -99,8 +99,7 @@ impl Comparison<'_> {
         if master.is_none_or(|master| seen.master != Some(master.index)) {
             has.master = None;
         }
-        // `ETHERNET_MTU` also stands for the driver's default, such as 2044 for InfiniBand, so it is not enforced.
-        if link.mtu != ETHERNET_MTU {
+        if link.mtu != ETHERNET_MTU || link.forces_ethernet_mtu {
             has.mtu = seen.mtu;
         }
         has.addresses = &link.addresses & &seen.addresses;

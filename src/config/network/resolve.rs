@@ -3,7 +3,7 @@
 use ipnet::IpNet;
 
 use super::links::kernel_names;
-use super::links::{Kind, Link, Links, Route, Rule, Tuning, is_in_loop, order};
+use super::links::{ETHERNET_MTU, Kind, Link, Links, Route, Rule, Tuning, is_in_loop, order};
 use super::{BootNetwork, topmost};
 use crate::configuration::interfaces::{Interfaces, is_complete, own};
 use crate::configuration::layer::{Entry, Interface};
@@ -151,6 +151,7 @@ impl<F: Fn(&str) -> Result<String, String>> Resolver<'_, F> {
         let mut link = Link::new(kind);
         link.mode = *mode;
         link.mtu = mtu.as_ref().map_or(link.mtu, |mtu| mtu.0);
+        link.forces_ethernet_mtu = mtu.is_some_and(|mtu| mtu.0 == ETHERNET_MTU);
         link.tuning = Tuning {
             rx: rings.rx,
             tx: rings.tx,
@@ -325,6 +326,7 @@ impl<F: Fn(&str) -> Result<String, String>> Resolver<'_, F> {
 mod tests {
     use super::*;
     use crate::configuration::layer::Entries;
+    use crate::network::links::{Step, steps};
 
     #[test]
     fn a_boot_vlan_moves_onto_the_bond_of_its_card() {
@@ -444,6 +446,19 @@ mod tests {
             (&Kind::Partition { on: "eth1".into(), key: 0x8002 }, vec![])
         );
         assert!(links["eth1"].mode.is_some());
+    }
+
+    #[test]
+    fn an_mtu_of_1500_replaces_that_of_an_infiniband_driver() {
+        let links = |fields: &str| read(&format!("ib = {{ports = 'pci:0000:3b:00.1', {fields}}}")).0;
+        let sets_mtu =
+            |old: &Links, new: &Links| steps(old, new).contains(&Step::SetMtu("eth1".into(), 1500));
+        let forced = links("mtu = 1500");
+        assert!(sets_mtu(&Links::new(), &forced));
+        assert!(sets_mtu(&links(""), &forced));
+        assert!(sets_mtu(&forced, &links("mtu = 1500, mode = 'connected'")));
+        assert!(!sets_mtu(&forced, &forced));
+        assert!(!sets_mtu(&Links::new(), &links("mode = 'connected'")));
     }
 
     #[test]
