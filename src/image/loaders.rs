@@ -108,10 +108,9 @@ fn find_for_arm64(program: &Path) -> anyhow::Result<PathBuf> {
 pub(crate) fn content(path: &Path) -> anyhow::Result<Vec<u8>> {
     let bytes = file_head::read(path, MAX_LOADER + 1)
         .with_context(|| format!("cannot read the boot loader `{}`", path.display()))?;
-    let size = bytes.len() as u64;
     ensure!(
-        (1..=MAX_LOADER).contains(&size),
-        "`{}` cannot be a boot loader: it has {size} bytes, and 1 to {MAX_LOADER} are allowed",
+        (1..=MAX_LOADER).contains(&(bytes.len() as u64)),
+        "`{}` cannot be a boot loader: it is empty, or has more than {MAX_LOADER} bytes",
         path.display()
     );
     Ok(bytes)
@@ -143,7 +142,7 @@ mod tests {
         let names: Vec<_> = read(&named).unwrap().into_iter().map(|(name, _)| name).collect();
         assert_eq!(names, ["undionly.kpxe", "snponly.efi", "ipxe.efi"]);
         std::fs::write(&path, "").unwrap();
-        assert!(read(&named).unwrap_err().to_string().contains("it has 0 bytes"));
+        assert!(read(&named).unwrap_err().to_string().contains("it is empty"));
         std::fs::remove_file(&path).unwrap();
         assert!(read(&named).unwrap_err().to_string().contains("cannot read the boot loader"));
     }

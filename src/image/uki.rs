@@ -93,10 +93,9 @@ fn forget_signatures(file: &mut [u8], start: usize, headers: &ImageNtHeaders64) 
 pub(crate) fn part(path: &Path) -> anyhow::Result<Vec<u8>> {
     let bytes =
         file_head::read(path, MAX_PART + 1).with_context(|| format!("cannot read `{}`", path.display()))?;
-    let size = bytes.len() as u64;
     ensure!(
-        (1..=MAX_PART).contains(&size),
-        "`{}` has {size} bytes; 1 to {MAX_PART} are allowed",
+        (1..=MAX_PART).contains(&(bytes.len() as u64)),
+        "`{}` is empty, or has more than {MAX_PART} bytes",
         path.display()
     );
     Ok(bytes)
