@@ -33,7 +33,7 @@ use serde::{Deserialize, Serialize};
 
 use self::message::{Details, Message};
 pub use self::message::{Identity, Outgoing};
-pub use self::terms::{Lease, Route, Terms, routes, search_list};
+pub use self::terms::{Lease, Route, Terms, domain_names, routes, search_list};
 use super::packet::{BOOT_REPLY, MessageType, OptionCode, Packet};
 use super::probe::marked_fabric;
 use super::subnet::{Authority, Network};

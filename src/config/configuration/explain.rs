@@ -24,7 +24,9 @@ const ENTRIES: [&str; 11] = [
     "packages",
 ];
 /// Mutually exclusive fields of a file; the highest layer wins.
-const CONTENTS: [&str; 5] = ["text", "template", "source", "secret", "link"];
+const CONTENTS: [&str; 6] = ["text", "template", "source", "secret", "encrypted", "link"];
+/// The fields among [`CONTENTS`] that make a file a secret.
+const SECRETS: [&str; 2] = ["secret", "encrypted"];
 
 /// One value of a machine.
 #[derive(Debug, Clone, PartialEq, Serialize)]
@@ -220,6 +222,12 @@ impl Values {
                     self.remove(&path);
                 }
                 (DeValue::Boolean(false), ["bmc"]) => self.remove(&path),
+                (DeValue::Table(file), ["files", _])
+                    if SECRETS.iter().any(|kind| file.contains_key(*kind)) =>
+                {
+                    self.remove_public_mode(&path);
+                    self.table(file, &path, &names, place);
+                }
                 (DeValue::Table(inner), _) if !inner.is_empty() => self.table(inner, &path, &names, place),
                 (_, ["files", _, kind]) if CONTENTS.contains(kind) => {
                     let file = path.trim_suffix(kind).to_owned();
@@ -245,6 +253,14 @@ impl Values {
             _ => {
                 self.0.insert(path, (value, vec![place]));
             }
+        }
+    }
+
+    /// Removes the mode of the file at `path` if its content is public. A secret that replaces it does not inherit that mode.
+    fn remove_public_mode(&mut self, path: &str) {
+        let mut public = CONTENTS.iter().filter(|kind| !SECRETS.contains(kind));
+        if public.any(|kind| self.0.contains_key(&field(path, kind))) {
+            self.remove(&field(path, "mode"));
         }
     }
 

@@ -7,7 +7,7 @@ use std::net::{IpAddr, Ipv4Addr};
 use std::sync::{Arc, LazyLock};
 
 use model::families::Families;
-use pxe::dhcp::host::search_list;
+use pxe::dhcp::host::{domain_names, search_list};
 use pxe::dhcp::packet::OptionCode;
 
 use super::hosts::Hosts;
@@ -502,8 +502,11 @@ impl Configuration {
     pub(super) fn search_domains(&self, machine: Option<&str>, address: Option<Ipv4Addr>) -> Vec<String> {
         let subnet = address.and_then(|address| self.subnet_of(address)).unwrap_or(&self.link);
         let own = self.own_option(machine, OptionCode::DomainSearch);
-        match own.or_else(|| subnet.options.get(&OptionCode::DomainSearch.into())) {
-            Some(option) => search_list(option),
+        if let Some(option) = own.or_else(|| subnet.options.get(&OptionCode::DomainSearch.into())) {
+            return search_list(option);
+        }
+        match self.own_option(machine, OptionCode::DomainName) {
+            Some(option) => domain_names(&String::from_utf8_lossy(option)),
             None => self.domain(address).into_iter().collect(),
         }
     }

@@ -103,6 +103,19 @@ fn an_empty_file_changes_nothing() {
 }
 
 #[test]
+fn a_machine_searches_the_domain_that_its_lease_names() {
+    let machines = read(
+        "[subnet.'10.77.0.0/22']\ndomain = 'site.example'\n\
+         [node.a]\nmac = '02:00:00:00:00:01'\n\
+         [node.b]\nmac = '02:00:00:00:00:02'\noptions.domain-name = 'own.example'\n\
+         [node.c]\nmac = '02:00:00:00:00:03'\noptions = {domain-name = 'own.example', domain-search = ['list.example']}",
+    );
+    for (name, domain) in [("a", "site.example"), ("b", "own.example"), ("c", "list.example")] {
+        assert_eq!(machines.search_domains(Some(name), None), [domain]);
+    }
+}
+
+#[test]
 fn groups_are_layers_and_the_node_is_on_top() {
     let machines = read(
         "all.options.mtu = 1400\nall.options.router = '10.77.0.1'\n\
@@ -469,6 +482,22 @@ fn each_value_has_its_source_location() {
     assert_eq!(layers, ["group.compute", "node.n07"]);
     assert_eq!(find("admin-group").places[0].to_string(), "built in for os.rhel");
     assert!(find("ntp").places[0].to_string().starts_with("cluster.toml:"));
+}
+
+#[test]
+fn the_explained_fields_of_a_replaced_file_are_those_that_apply() {
+    let fields = |below: &str, above: &str| -> Vec<String> {
+        let text = format!("all.files.'/a' = {{{below}}}\n[node.n]\nfiles.'/a' = {{{above}}}");
+        let values = explain::explain(&one_text(&text), "n", &Default::default()).unwrap().unwrap();
+        values
+            .iter()
+            .filter_map(|value| Some(value.field.strip_prefix("files.\"/a\".")?.to_owned()))
+            .collect()
+    };
+    assert_eq!(fields("encrypted = 'a.age'", "source = 'a'"), ["source"]);
+    assert_eq!(fields("text = 'a', mode = '644'", "encrypted = 'a.age'"), ["encrypted"]);
+    assert_eq!(fields("text = 'a', mode = '644'", "mode = '640', secret = 'a'"), ["mode", "secret"]);
+    assert_eq!(fields("secret = 'a', mode = '640'", "secret = 'b'"), ["mode", "secret"]);
 }
 
 #[test]

@@ -249,8 +249,13 @@ fn search(reply: &Packet) -> Vec<String> {
     if !list.is_empty() {
         return list;
     }
-    let domains = text(reply, OptionCode::DomainName).unwrap_or_default();
-    domains.split(' ').filter_map(domain).take(MAX_DOMAINS).collect()
+    domain_names(&text(reply, OptionCode::DomainName).unwrap_or_default())
+}
+
+/// Splits the option `domain-name` into search domains. Skips names with odd characters.
+#[must_use]
+pub fn domain_names(option: &str) -> Vec<String> {
+    option.split(' ').filter_map(domain).take(MAX_DOMAINS).collect()
 }
 
 /// Decodes the option `domain-search` (RFC 3397), up to the first malformed name. Skips names with odd characters.
