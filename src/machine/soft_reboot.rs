@@ -23,9 +23,10 @@ use crate::first_stage::each_entry;
 
 /// Where systemd looks for the next root.
 const NEXT_ROOT: &str = "/run/nextroot";
-/// A marker file in each first stage. bootfabric 0.6.0 soft-reboots only into a first stage that contains it.
+/// A marker file in each first stage, by which [`discard`] recognises a next root as ours.
+/// The previous release, 0.6.0, also needs it: its nodes soft-reboot only into a first stage that has the file.
 pub const SUPPORTED: &str = "etc/bootfabric/soft-reboot";
-/// A second marker file in each first stage. bootfabric 0.6.0 requires it for a soft reboot while a volume is active.
+/// A second marker file in each first stage. Nodes of 0.6.0 require it for a soft reboot while a volume is active.
 pub const KEEPS_DEVICES: &str = "etc/bootfabric/soft-reboot-devices";
 /// Where the first stage finds the previous state directory. The mount point stays until the hand-over.
 pub const PASSED_STATE: &str = "/passed/state";
@@ -67,7 +68,7 @@ pub(crate) fn boot_id(state: &Path) -> io::Result<String> {
 /// If a next root already exists, which is left alone. Also if the new root cannot be made, which is then removed.
 pub fn prepare(state: &Path, next: &Next<'_>) -> anyhow::Result<()> {
     let root = Path::new(NEXT_ROOT);
-    // If the root is ours, an earlier soft reboot may have failed, and another one would end the same way.
+    // Refuse even a root of our own: it may be left from a soft reboot that failed, and another would end the same way.
     ensure!(fs::read_dir(root).map_or(true, |mut names| names.next().is_none()), "{NEXT_ROOT} is in use");
     fs::create_dir_all(root)?;
     mount(Some("tmpfs"), root, Some("tmpfs"), MsFlags::empty(), Some("mode=0755"))
@@ -83,7 +84,8 @@ pub fn discard(state: &Path) {
 }
 
 fn remove(state: &Path) {
-    // The copies of a shared mount would pass the unmounting on to the mounts in the state directory.
+    // The next root has a bind mount of the state directory. Make the mounts private first, or the unmounting would
+    // propagate to the mounts below the real state directory.
     let private =
         mount(None::<&str>, NEXT_ROOT, None::<&str>, MsFlags::MS_PRIVATE | MsFlags::MS_REC, None::<&str>);
     if let Err(error) = private.and_then(|()| umount2(NEXT_ROOT, MntFlags::MNT_DETACH)) {
@@ -96,6 +98,7 @@ fn remove(state: &Path) {
 
 fn fill(root: &Path, state: &Path, next: &Next<'_>) -> anyhow::Result<()> {
     write_root(root, next.carried)?;
+    // Fail if an active block device, such as a volume, would not work after the soft reboot.
     devices::check(Path::new("/"))?;
     write_state(state, next).context("cannot prepare the next state directory")?;
     for (source, target) in
@@ -137,6 +140,7 @@ fn write_state(state: &Path, next: &Next<'_>) -> anyhow::Result<()> {
         fs::copy(state.join(name), directory.join(name))?;
     }
     fs::write(directory.join(BOOT_ID), fs::read("/proc/sys/kernel/random/uuid")?)?;
+    // The running kernel keeps its old command line, so the next boot reads its own from a file.
     sealed::complete(&directory, next.line)
 }
 

@@ -38,7 +38,7 @@ pub(crate) use self::fitness::{Fault, FilesSummary, Fitness, WITNESSES};
 pub(crate) use self::machine::{Configured, Downloaded, Fetched, Link, Nics, Offer, OwnStep, Phase, Wanted};
 pub(crate) use self::options::{Options, name_in};
 pub(crate) use self::role::{Origin, Role};
-pub(crate) use self::services::{Dhcp, Identity, Services, Site};
+pub(crate) use self::services::{Dhcp, DhcpOptions, Services, Site};
 use crate::transfer::copies::Reports;
 
 /// Declares the subjects, in groups. Each becomes a field of its group's writers, and of [`Readers`].

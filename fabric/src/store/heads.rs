@@ -1,5 +1,8 @@
 //! Heads: names for objects. The store keeps the object that a head names, and everything that this object names.
 //!
+//! A newly added item is marked as *recent*, which protects it from garbage collection until a head takes over. So setting
+//! or removing a head clears that mark, for the old and the new object and for all that they name.
+//!
 //! These names are local to the store. The [signed heads](crate::heads) are different: all nodes of a fabric share
 //! them, and the store only saves them across restarts, in one file.
 
@@ -32,7 +35,7 @@ impl Store {
         self.change(|| {
             let before = self.head(name).ok().flatten();
             self.heads_dir().write(name, &format!("{object}\n"))?;
-            // A `REMOVED` head does not keep the blobs that its object names, and they may still be being added.
+            // A `REMOVED` head protects no blobs. So leave their marks: another task may be adding the same blobs.
             if !name.starts_with(REMOVED) {
                 self.clear_recent(before.iter().chain([object]).map(|&object| Item::Object(object)));
             }
@@ -82,7 +85,7 @@ impl Store {
         let Some(bytes) = self.dir().if_exists("read", &path, fs::read(&path))? else {
             return Ok(Vec::new());
         };
-        // With years of archives the file has a megabyte, and each command reads it several times.
+        // The heads are slices of this buffer, not copies: the file can have a megabyte, and commands read it often.
         let bytes = Bytes::from(bytes);
         match postcard::take_from_bytes::<Vec<&[u8]>>(&bytes) {
             Ok((heads, [])) => Ok(heads.into_iter().map(|head| bytes.slice_ref(head)).collect()),

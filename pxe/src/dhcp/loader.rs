@@ -19,7 +19,7 @@ pub enum Loader {
     Http(String),
     /// A complete URL, anywhere.
     Url(String),
-    /// No boot file, even if the general table has one: the client gets an address only.
+    /// No boot file: the client gets an address only. Unlike a missing entry, this overrides a default loader.
     Nothing,
 }
 
@@ -149,6 +149,10 @@ impl LoaderTable {
     }
 }
 
+/// Returns the key of a class in the table, so that all codes of one architecture find the same loader.
+///
+/// x86-64 firmware sends 7 or 9 as its architecture (option 93). Firmware for HTTP boot has codes of its own, but may
+/// send the one for PXE.
 fn canonical(class: ClientClass) -> ClientClass {
     match class {
         ClientClass::UefiPxe { arch } => ClientClass::UefiPxe { arch: canonical_arch(arch) },
@@ -169,9 +173,9 @@ mod tests {
     #[test]
     fn both_codes_of_x86_64_get_the_same_loader() {
         let table = LoaderTable::default();
-        let nine = table.get(ClientClass::UefiPxe { arch: Architecture::BC });
-        assert_eq!(nine, table.get(ClientClass::UefiPxe { arch: Architecture::X64 }));
-        assert!(nine.is_some());
+        let loader = table.get(ClientClass::UefiPxe { arch: Architecture::BC });
+        assert_eq!(loader, table.get(ClientClass::UefiPxe { arch: Architecture::X64 }));
+        assert!(loader.is_some());
         assert_eq!(table.get(ClientClass::Plain), None);
     }
 

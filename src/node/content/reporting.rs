@@ -1,7 +1,8 @@
 //! Announces which roots this node stores, and how much room it offers for more. Reads the other nodes' reports.
 //!
 //! The offer is part of the node's description in the swarm; each copy is a record. A spare copy is one on disk, or one
-//! staged for a rollout. Many machines may have one, so it is reported only when other nodes need it.
+//! staged for a rollout. Many machines may have one, so it is reported only when other nodes need it. A *holder* is a node
+//! that reports a copy. The *keepers* of a root are the few nodes with room that are chosen to store it for the others.
 //!
 //! [`CopyReporter`] never waits for a download, so a copy that is gone is withdrawn at once. It reads `in_use`, `release`,
 //! `downloaded`, `phase`, `share`, `staged`, `replicas`, `step`, `fitness`, the topic of holders, and the swarm's members.
@@ -67,34 +68,34 @@ impl Task for CopyReporter {
 
     async fn run(&mut self) -> anyhow::Result<()> {
         let mut scarce = Scarce::new();
-        let mut exchanged = None;
-        let mut exchanged_at = Instant::now();
-        let mut spare_mib = self.spare_mib();
+        // The roots and the revision of the topic at the last announcement.
+        let mut announced = None;
+        let mut announced_at = Instant::now();
+        let mut room_mib = self.room_mib();
         let mut has_changed = true;
-        let mut held_before = BTreeSet::new();
+        let mut reported_before = BTreeSet::new();
+        // When this node last stopped reporting a root.
         let mut withdrawn_at = None;
         loop {
             let own = self.release.get();
             let own_root = own.as_ref().map_or(OwnRoot::Missing, |own| self.own_root(own));
-            let held = self.reported(&mut scarce);
-            if !held_before.is_subset(&held) {
+            let reported = self.roots_to_report(&mut scarce);
+            if !reported_before.is_subset(&reported) {
                 withdrawn_at = Some(Instant::now());
             }
-            held_before.clone_from(&held);
-            // An offer travels faster than a record. A node that seems to have both room and the root counts as a keeper,
-            // so the real keepers would delete their copies.
-            if self.offer.get().spare_mib == 0 && withdrawn_at.is_some_and(|at| at.elapsed() < WITHDRAWAL) {
-                spare_mib = 0;
+            reported_before.clone_from(&reported);
+            if self.must_delay_offer(withdrawn_at) {
+                room_mib = 0;
             }
-            self.offer.set(Offer { release: own.map(|own| own.id), own_root, spare_mib });
+            self.offer.set(Offer { release: own.map(|own| own.id), own_root, spare_mib: room_mib });
 
-            let inputs = Some((held.clone(), self.holders.revision()));
-            // Reading the records of a topic takes a pass over all records.
-            if inputs != exchanged || exchanged_at.elapsed() >= REFRESH {
-                holders::announce(&self.holders, self.options.node, &held).await;
+            let current = Some((reported.clone(), self.holders.revision()));
+            // Skip this while nothing changes, because reading a topic takes a pass over all records.
+            if current != announced || announced_at.elapsed() >= REFRESH {
+                holders::announce(&self.holders, self.options.node, &reported).await;
                 self.reports.set(Arc::new(self.holders.read().await));
-                exchanged = inputs;
-                exchanged_at = Instant::now();
+                announced = current;
+                announced_at = Instant::now();
             }
 
             if has_changed {
@@ -106,8 +107,8 @@ impl Task for CopyReporter {
                 () = next_poll() => false,
             };
             // Do not measure at each poll: free memory varies with jobs, so thousands of nodes would keep announcing new offers.
-            if has_changed || spare_mib == 0 {
-                spare_mib = self.spare_mib();
+            if has_changed || room_mib == 0 {
+                room_mib = self.room_mib();
             }
         }
     }
@@ -131,6 +132,15 @@ impl CopyReporter {
         .await;
     }
 
+    /// Whether a node that offers no room must not begin to offer any yet.
+    ///
+    /// A node offers no room so that other keepers take over its roots. It then deletes its copies, and has room again.
+    /// The new offer would reach other nodes before the withdrawal of the copies. They would choose this node as a keeper
+    /// again, and the real keepers would delete their copies.
+    fn must_delay_offer(&self, withdrawn_at: Option<Instant>) -> bool {
+        self.offer.get().spare_mib == 0 && withdrawn_at.is_some_and(|at| at.elapsed() < WITHDRAWAL)
+    }
+
     /// Returns how much of its own root this node keeps. A root that it is about to unpack and delete does not count.
     fn own_root(&self, own: &KnownRelease) -> OwnRoot {
         let mode = own.release.root_mode;
@@ -144,10 +154,10 @@ impl CopyReporter {
         }
     }
 
-    /// Returns the roots for which this node writes a record.
-    fn reported(&self, scarce: &mut Scarce) -> BTreeSet<Hash> {
+    /// Returns the roots for which this node writes a record. Replaces `scarce` with the roots that are scarce now.
+    fn roots_to_report(&self, scarce: &mut Scarce) -> BTreeSet<Hash> {
         let own = self.release.get().map(|own| own.release.root.blob);
-        let mut held = BTreeSet::new();
+        let mut reported = BTreeSet::new();
         let earlier = std::mem::take(scarce);
         for root in self.in_use.read(roots_of) {
             let blob = root.blob.blob;
@@ -156,31 +166,40 @@ impl CopyReporter {
             }
             let is_spare = self.options.role.stores_on_disk() || self.staged.get() == Some(blob);
             let is_reported = if self.options.role.is_operator() {
+                // There are few operators' computers, and one of them has the only copy of a new root.
                 true
             } else if own == Some(blob) {
                 // The node's description in the swarm reports its own root.
                 false
+            } else if is_spare {
+                self.review_spare_copy(&root, earlier.get(&blob).copied(), scarce)
             } else {
-                !is_spare || self.is_needed(&root, earlier.get(&blob).copied(), scarce)
+                // The node holds this replica in memory for other nodes.
+                true
             };
             if is_reported {
-                held.insert(blob.0);
+                reported.insert(blob.0);
             }
         }
-        held
+        reported
     }
 
-    /// Whether other nodes need to know of a spare copy. `since` is when the root became [`Scarce`].
-    fn is_needed(&self, root: &Root, since: Option<Instant>, scarce: &mut Scarce) -> bool {
+    /// Returns whether to report the spare copy of `root`, and adds the root to `scarce` if it has too few holders.
+    /// `since` is when the root became scarce, if it was so at the last check.
+    fn review_spare_copy(&self, root: &Root, since: Option<Instant>, scarce: &mut Scarce) -> bool {
         let nodes = self.nodes.get();
         let reports = self.reports.get();
         let copies = Copies { root, nodes: &nodes, reports: &reports };
         let Some(me) = nodes.iter().find(|node| node.node == self.options.node) else { return false };
         match duty(copies, me.node) {
+            // This node is one of the root's keepers.
             Duty::Replicate => true,
+            // Enough other nodes are sure to keep the root.
             Duty::Free => false,
+            // Too few are. A copy that is reported already stays reported.
             Duty::Retain if copies.is_holder(me) => true,
             Duty::Retain if copies.holders().count() >= REPLICAS => false,
+            // Each node waits for a different time, so that only a few of those with a spare copy report it.
             Duty::Retain => {
                 let since = since.unwrap_or_else(Instant::now);
                 scarce.insert(root.blob.blob, since);
@@ -190,7 +209,7 @@ impl CopyReporter {
     }
 
     /// Returns the memory that this node offers for roots that it does not run. With none, other nodes take over its roots.
-    fn spare_mib(&self) -> u32 {
+    fn room_mib(&self) -> u32 {
         let free = match self.free_bytes() {
             Ok(free) => free,
             Err(error) => {

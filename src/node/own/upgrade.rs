@@ -73,7 +73,7 @@ pub(crate) struct Upgrader {
     pub(crate) wanted: Writer<Wanted>,
     pub(crate) disk_problem: Writer<Option<String>>,
     /// Whether the saved memory belongs to this boot of the machine.
-    pub(crate) trusts_file: bool,
+    pub(crate) resumes_saved_state: bool,
     pub(crate) states: Topic<States>,
 }
 
@@ -88,10 +88,10 @@ impl supervisor::Task for Upgrader {
             return Ok(());
         };
         let file = self.options.state.join(MEMORY);
-        if !self.trusts_file {
+        if !self.resumes_saved_state {
             let _ = std::fs::remove_file(&file);
             // If this task restarts, it has written the file itself.
-            self.trusts_file = true;
+            self.resumes_saved_state = true;
         }
         let saved = std::fs::read(&file).ok().or_else(carry::step);
         let memory = match saved.and_then(|saved| serde_json::from_slice(&saved).ok()) {

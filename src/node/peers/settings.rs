@@ -180,7 +180,7 @@ impl Applier {
         // A service that starts after this line reads the new settings itself.
         let Services { dhcp: Some(dhcp), http_port, .. } = self.services.get() else { return Ok(()) };
         // A service that has ended needs no configuration.
-        let Ok(done) = dhcp.handle.configure(dhcp.identity.config(&active, http_port)).await else {
+        let Ok(done) = dhcp.handle.configure(dhcp.options.config(&active, http_port)).await else {
             return Ok(());
         };
         done.context("the DHCP service refuses the configuration")

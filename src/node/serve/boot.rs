@@ -24,7 +24,7 @@ use super::steps::Steps;
 use super::{dhcp, services};
 use crate::serve::site_server::SiteServer;
 use crate::subjects::{
-    ActiveSettings, Dhcp, Downloaded, Fitness, Identity, Link, Member, Options, Reader, Services, Shared,
+    ActiveSettings, Dhcp, DhcpOptions, Downloaded, Fitness, Link, Member, Options, Reader, Services, Shared,
     Writer,
 };
 use crate::supervisor::Supervisor;
@@ -175,7 +175,7 @@ impl BootServices {
         stop: CancellationToken,
     ) -> anyhow::Result<()> {
         let own = self.options.mac.context("the interface's MAC address is not an Ethernet one")?;
-        let identity = Identity {
+        let dhcp_options = DhcpOptions {
             mode: self.options.dhcp.into(),
             proxy_style: self.options.dhcp.into(),
             fabric: *FabricTag::of(self.options.trust_root.as_bytes()).as_bytes(),
@@ -189,14 +189,14 @@ impl BootServices {
         // Ignore a remembered DHCP server of another subnet: a laptop may have seen it in an office.
         let remembered = SiteServer::offer(self.options.store(), own, takeovers);
         let site_server = remembered.filter(|offer| self.options.address.contains(&offer.address));
-        let config = Config { site_server, takeovers, ..identity.config(&settings, self.http.port()) };
+        let config = Config { site_server, takeovers, ..dhcp_options.config(&settings, self.http.port()) };
         // If the standing changes meanwhile, the task `fitness` corrects it as soon as the service has started.
         let standing =
             if self.is_stopped() { Standing::Silent } else { self.fitness.read(|fitness| fitness.standing) };
         let (handle, output) = dhcp::start(nics, config, standing, sockets, &self.swarm, &self.steps, stop)?;
         tasks.spawn(output);
         handle.merge(std::mem::take(&mut self.inherited)).await?;
-        let dhcp = Shared::new(Dhcp { handle, identity });
+        let dhcp = Shared::new(Dhcp { handle, options: dhcp_options });
         self.services.update(|services| services.dhcp = Some(dhcp.clone()));
         self.catch_up(&dhcp, settings).await
     }
@@ -209,7 +209,7 @@ impl BootServices {
         while let Some(newer) = self.settings.get()
             && newer != applied
         {
-            if let Err(error) = dhcp.handle.configure(dhcp.identity.config(&newer, self.http.port())).await? {
+            if let Err(error) = dhcp.handle.configure(dhcp.options.config(&newer, self.http.port())).await? {
                 tracing::warn!("the DHCP service refuses the configuration: {error}");
             }
             applied = newer;
@@ -240,7 +240,7 @@ impl BootServices {
             && applied.as_ref() != Some(&settings)
         {
             // That task reports what the service refuses.
-            let _ = dhcp.handle.configure(dhcp.identity.config(&settings, http.port())).await;
+            let _ = dhcp.handle.configure(dhcp.options.config(&settings, http.port())).await;
             applied = Some(settings);
         }
     }

@@ -1,4 +1,6 @@
-//! The services of a node that have started.
+//! Holds the handles of a node's running HTTP, TFTP and DHCP services, which its tasks share.
+//!
+//! Also builds the configuration of the DHCP service, including the boot files for Secure Boot and for arm64.
 
 use std::net::Ipv4Addr;
 
@@ -54,22 +56,23 @@ pub(crate) struct Site {
 /// The running DHCP service.
 pub(crate) struct Dhcp {
     pub(crate) handle: DhcpHandle,
-    pub(crate) identity: Identity,
+    pub(crate) options: DhcpOptions,
 }
 
-/// What the DHCP service of this node does not take from the configuration.
+/// The settings of the DHCP service that belong to this node, and do not come from the fabric's configuration.
 #[derive(Debug, Clone)]
-pub(crate) struct Identity {
+pub(crate) struct DhcpOptions {
     pub(crate) mode: Mode,
     pub(crate) proxy_style: ProxyStyle,
     pub(crate) fabric: FabricId,
+    /// The key by which DHCP knows this node's own NIC.
     pub(crate) own: ClientKey,
     pub(crate) address: Ipv4Addr,
     pub(crate) families: Families,
     pub(crate) is_operator: bool,
 }
 
-impl Identity {
+impl DhcpOptions {
     /// Returns the whole configuration of the DHCP service.
     pub(crate) fn config(&self, settings: &ActiveSettings, http_port: u16) -> Config {
         let mut config = Config {
@@ -107,7 +110,9 @@ fn add_arm64(loaders: &mut LoaderTable, has_image: bool) {
     }
 }
 
-/// Lets a node choose between a shim and iPXE for UEFI's PXE, unless the configuration names another loader.
+/// Offers [`BOOT_FILE`] to UEFI firmware that boots by PXE, unless the configuration names another loader.
+///
+/// The name is the same for all machines. The file server answers it with a shim or with iPXE, by the machine's image.
 fn use_shim(loaders: &mut LoaderTable) {
     let class = ClientClass::UefiPxe { arch: Architecture::X64 };
     if loaders.get(class) == LoaderTable::default().get(class) {
@@ -115,7 +120,9 @@ fn use_shim(loaders: &mut LoaderTable) {
     }
 }
 
-/// Gives UEFI firmware the signed image in place of iPXE, unless the configuration names another loader.
+/// Offers [`BOOT_FILE`] to UEFI firmware that boots by PXE or by HTTP, unless the configuration names another loader.
+///
+/// In a fabric with its own Secure Boot keys, the file server answers that name with the machine's signed image.
 fn use_signed_images(loaders: &mut LoaderTable) {
     for (class, signed) in [
         (ClientClass::UefiPxe { arch: Architecture::X64 }, Loader::Tftp(BOOT_FILE.into())),

@@ -1,4 +1,4 @@
-//! What a plan has chosen, for the command that describes it and follows it.
+//! The details of a planned change, which the command needs to print the result and to wait for its effect.
 
 use fabric::id::ObjectId;
 use fabric::trust::Release;
@@ -19,43 +19,70 @@ use crate::plan::simple::{Dhcp, KeptChange};
 use crate::plan::upgrade::Upgrading;
 use crate::versions::Version;
 
-/// The details of a plan, by the kind of request.
+/// The details of a plan, by the command that has requested it.
 #[derive(Debug)]
-#[expect(missing_docs, reason = "each variant belongs to the request with the like name")]
 pub enum Outcome {
+    /// `config set` and `config undo`.
     Configured(Box<Configured>),
+    /// `image build`, and each other command that makes a version.
     Added {
+        /// The id of the signed release.
         id: ObjectId,
+        /// The description of the new version.
         release: Box<Release>,
     },
+    /// `image release`.
     Released(Vec<Version>),
+    /// `image rm`.
     Removed(Vec<Version>),
+    /// The removal of old versions by the rules of `image keep`.
     Retired(Retired),
+    /// `rollout start`.
     Started(Box<Started>),
+    /// `reboot`.
     Rebooting(Box<Rebooting>),
+    /// One step of `upgrade`.
     Upgrading(Box<Upgrading>),
+    /// The last step of `upgrade`, which restricts an open fabric to its members.
     Closed(Closed),
+    /// The commands that change running rollouts, such as `rollout hold` and `rollout back`.
     Changed(Vec<Changed>),
+    /// `mark`.
     Marked {
+        /// The names of the machines.
         machines: Vec<String>,
+        /// The new mark; `None` for `mark clear`.
         kind: Option<marks::Kind>,
+        /// The operator's reason for the mark.
         reason: Option<String>,
     },
+    /// `power on`, `power off` and `power cycle`.
     Switching(Switching),
+    /// `boot once`.
     Ordered(Ordered),
+    /// `boot cancel`, with the names of the machines.
     Cancelled(Vec<String>),
+    /// `conflict keep`.
     KeptChange(KeptChange),
+    /// `dhcp stop` and `dhcp resume`.
     Dhcp(Dhcp),
+    /// `member admit`.
     Admitted(Box<Admitted>),
-    /// The unlisted machine with this MAC address is accepted. It needs no membership.
+    /// `member admit` for an unlisted machine with this MAC address, which is accepted and needs no membership.
     Accepted(Mac),
+    /// `member revoke`.
     Revoked(Revoked),
+    /// `member keep-identity`.
     KeptIdentity {
+        /// The setting that applies after the command.
         when: KeepIdentity,
+        /// Whether the command changes the setting.
         is_new: bool,
     },
+    /// `config replace`.
     Replaced(Box<Replacement>),
+    /// `key revoke`.
     RevokedKey(Box<RevokedKey>),
-    /// The plan's notes say all that there is to say.
+    /// Any command that prints only the plan's notes.
     Plain,
 }

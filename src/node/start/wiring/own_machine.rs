@@ -42,7 +42,7 @@ use crate::subjects::{
 
 impl Wiring {
     /// Starts the tasks that download and keep blobs. Returns the channel on which a message starts sharing the root.
-    fn start_content(&mut self, write: ContentWriters, network: NetworkClient) -> mpsc::Sender<()> {
+    fn start_content(&mut self, write: ContentWriters, system_client: NetworkClient) -> mpsc::Sender<()> {
         let read = &self.read;
         let options = &self.options;
         let (begin_sharing, begin) = mpsc::channel(1);
@@ -54,7 +54,7 @@ impl Wiring {
             planner: self.planner(),
             own_settings: read.own_settings.clone(),
             phase: read.phase.clone(),
-            network,
+            network: system_client,
             begin_sharing: begin_sharing.clone(),
             release: write.release,
             downloaded: write.downloaded,
@@ -138,8 +138,10 @@ impl Wiring {
             wanted: self.read.wanted.clone(),
             own_settings: write.own_settings,
         });
-        let (first_network, network_requests) = requests();
-        let (network, requests) = requests();
+        // The download asks `SystemSync` to configure the network before it fetches anything large.
+        let (system_client, system_requests) = requests();
+        // The trial of a configuration asks `Network` to change the interfaces.
+        let (network_client, network_requests) = requests();
         let witnesses = Witnesses {
             options: Arc::clone(&self.options),
             members: self.read.members.clone(),
@@ -151,7 +153,7 @@ impl Wiring {
         self.tasks.spawn(Network {
             options: Arc::clone(&self.options),
             events: self.events.clone(),
-            requests,
+            requests: network_requests,
             witnesses: witnesses.clone(),
             phase: self.read.phase.clone(),
             settings: self.read.own_settings.clone(),
@@ -177,7 +179,7 @@ impl Wiring {
             heads: self.read.heads.clone(),
             firmware_problems: write.firmware_problems,
         });
-        let begin_sharing = self.start_content(content, first_network);
+        let begin_sharing = self.start_content(content, system_client);
         self.tasks.spawn(LazyRoot {
             options: Arc::clone(&self.options),
             fetcher: self.fetcher(),
@@ -202,10 +204,11 @@ impl Wiring {
         } else {
             write.wanted.set(Wanted::Active);
         }
-        // In a signed image, a first agent (`unchecked`) only finds out what the machine must run, and applies nothing.
+        // With Secure Boot, a short-lived node first checks that the machine has booted the right image. It needs no lease.
+        let only_checks_image = self.options.unchecked.is_some();
         if let Some(identity) = self.options.dhcp_identity()
             && role.manages_machine()
-            && self.options.unchecked.is_none()
+            && !only_checks_image
         {
             self.start_leases(identity, write.lease);
         }
@@ -214,16 +217,16 @@ impl Wiring {
                 store: self.store.clone(),
                 events: self.events.clone(),
                 witnesses,
-                network,
+                network: network_client,
                 link: self.read.link.clone(),
                 phase: self.read.phase.clone(),
             };
-            let configure = self.start_system(write.configured, trial, network_requests);
+            let configure = self.start_system(write.configured, trial, system_requests);
             if role.serves_first_stage() {
                 self.start_commands(write.phase, configure, begin_sharing);
             }
         } else {
-            // No task applies the configuration, so a rollout must not wait for one.
+            // No task applies the configuration. Report an empty list of broken parts, so that a rollout does not wait for it.
             write.configured.set(Configured { broken: Some(Vec::new()), ..Configured::default() });
         }
     }
@@ -263,7 +266,7 @@ impl Wiring {
         &mut self,
         configured: Writer<Configured>,
         trial: trial::Inputs,
-        network_requests: Requests<Shared<ActiveSettings>, ()>,
+        system_requests: Requests<Shared<ActiveSettings>, ()>,
     ) -> mpsc::Sender<PathBuf> {
         let read = &self.read;
         let options = &self.options;
@@ -290,7 +293,7 @@ impl Wiring {
         self.tasks.spawn(SystemSync {
             system,
             roots,
-            network_requests,
+            network_requests: system_requests,
             trial,
             phase: read.phase.clone(),
             packages,
@@ -345,7 +348,8 @@ impl Wiring {
             step,
             wanted,
             disk_problem,
-            trusts_file: options.role.continues(),
+            // A node that takes over from an earlier one in this boot resumes that node's saved turn in a rollout.
+            resumes_saved_state: options.role.continues(),
             states: self.topics.get(),
         });
         self.tasks.spawn(TrialWatchdog {
