@@ -68,7 +68,7 @@ impl Carried<'_> {
 }
 
 /// Returns [`DIRECTORY`] below `top`.
-pub(crate) fn below(top: &Path) -> PathBuf {
+pub(crate) fn directory_in(top: &Path) -> PathBuf {
     top.join(DIRECTORY.trim_start_matches('/'))
 }
 
@@ -155,7 +155,7 @@ pub fn step() -> Option<Vec<u8>> {
 /// `progress` gets the bytes of a blob that are hashed, and its size.
 pub fn take_blobs(store: &Store, state: &Path, progress: &dyn Fn(u64, u64)) -> anyhow::Result<()> {
     let mut has_first_stage = false;
-    for directory in [PathBuf::from(DIRECTORY), below(state)] {
+    for directory in [PathBuf::from(DIRECTORY), directory_in(state)] {
         for name in [ROOT, KERNEL, FIRST_STAGE].into_iter().filter(|name| directory.join(name).is_file()) {
             let size = fs::metadata(directory.join(name))?.len();
             store.adopt_file(&directory.join(name), &|bytes| progress(bytes, size))?;

@@ -3,7 +3,14 @@
 //! systemd stops the system, makes `/run/nextroot` the root, and executes `/sbin/init` there if that root has no systemd
 //! (systemd-soft-reboot.service(8)). So the next root is the unpacked first stage, which then boots as it does after kexec.
 //!
-//! The blobs are not copied. They stay on the tmpfs of the state directory, which the first stage finds at [`PASSED_STATE`].
+//! The blobs are not copied. They stay on the tmpfs of the node's state directory, which is mounted into the next root:
+//!
+//! | path in `/run/nextroot` | content |
+//! |---|---|
+//! | `/` | the unpacked first stage, with the node's key |
+//! | [`PASSED_STATE`] | the current state directory |
+//! | [`NEXT_STATE`] in that directory | the state that the next boot starts with, with hard links to the blobs |
+//! | [`PASSED_PROGRAM`] | the directory of the running program |
 
 pub mod devices;
 pub mod obstacles;
@@ -28,11 +35,11 @@ const NEXT_ROOT: &str = "/run/nextroot";
 pub const SUPPORTED: &str = "etc/bootfabric/soft-reboot";
 /// A second marker file in each first stage. Nodes of 0.6.0 require it for a soft reboot while a volume is active.
 pub const KEEPS_DEVICES: &str = "etc/bootfabric/soft-reboot-devices";
-/// Where the first stage finds the previous state directory. The mount point stays until the hand-over.
+/// Where the next first stage finds the previous state directory. That this path exists shows it a soft reboot.
 pub const PASSED_STATE: &str = "/passed/state";
-/// Where the first stage finds the directory of the previous program. Nothing else would free its memory.
+/// Where the next first stage finds the directory of the previous program, which it deletes to free its memory.
 pub const PASSED_PROGRAM: &str = "/passed/bin";
-/// The directory in the state directory whose content becomes that of the next state directory.
+/// A subdirectory of the state directory. The next first stage deletes all else there, and moves its content up.
 pub const NEXT_STATE: &str = "next-state";
 /// The file in the state directory that identifies a boot under a kernel that was running before.
 const BOOT_ID: &str = "boot-id";
@@ -118,7 +125,7 @@ fn write_root(root: &Path, carried: Carried<'_>) -> anyhow::Result<()> {
     unpack(carried.first_stage, root).context("cannot unpack the first stage")?;
     symlink("../init", root.join("sbin/init"))?;
     fs::write(root.join("etc/os-release"), "ID=bootfabric\n")?;
-    let directory = carry::below(root);
+    let directory = carry::directory_in(root);
     fs::create_dir(&directory)?;
     fs::set_permissions(&directory, std::os::unix::fs::PermissionsExt::from_mode(0o700))?;
     for (name, path) in carried.identity() {
@@ -129,19 +136,19 @@ fn write_root(root: &Path, carried: Carried<'_>) -> anyhow::Result<()> {
 
 fn write_state(state: &Path, next: &Next<'_>) -> anyhow::Result<()> {
     let directory = state.join(NEXT_STATE);
-    let blobs = carry::below(&directory);
+    let carried = carry::directory_in(&directory);
     // An earlier process may have left it.
     let _ = fs::remove_dir_all(&directory);
-    fs::create_dir_all(&blobs)?;
+    fs::create_dir_all(&carried)?;
     for (name, path) in next.carried.blobs().filter(|_| next.links_blobs) {
-        fs::hard_link(path, blobs.join(name))?;
+        fs::hard_link(path, carried.join(name))?;
     }
     for name in next.kept.iter().filter(|name| state.join(name).exists()) {
         fs::copy(state.join(name), directory.join(name))?;
     }
     fs::write(directory.join(BOOT_ID), fs::read("/proc/sys/kernel/random/uuid")?)?;
     // The running kernel keeps its old command line, so the next boot reads its own from a file.
-    sealed::complete(&directory, next.line)
+    sealed::save_line(&directory, next.line)
 }
 
 /// Unpacks a first stage into the empty directory `root`. Leaves out devices: systemd mounts `/dev` there.

@@ -33,7 +33,7 @@ pub(crate) fn is_unchecked(boot: &Boot) -> bool {
 
 /// Makes `line` the kernel command line of this boot, for PID 1 and for all nodes.
 pub(crate) fn set_line(boot: &mut Boot, line: String) -> anyhow::Result<()> {
-    sealed::complete(Path::new(STATE), &line)?;
+    sealed::save_line(Path::new(STATE), &line)?;
     boot.line = Parsed::read(&line).line;
     boot.raw_line = line;
     Ok(())

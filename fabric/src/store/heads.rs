@@ -1,7 +1,10 @@
 //! Heads: names for objects. The store keeps the object that a head names, and everything that this object names.
 //!
-//! A newly added item is marked as *recent*, which protects it from garbage collection until a head takes over. So setting
-//! or removing a head clears that mark, for the old and the new object and for all that they name.
+//! A newly added item is marked as *recent*, which protects it from garbage collection until a head names it. Setting a
+//! head clears the marks of its object and of all that this names: the head protects them now. Replacing or removing a
+//! head clears those of the old object too, so that the next collection can free it.
+//!
+//! The exception is a head whose name begins with [`REMOVED`]: it protects only the object itself.
 //!
 //! These names are local to the store. The [signed heads](crate::heads) are different: all nodes of a fabric share
 //! them, and the store only saves them across restarts, in one file.
@@ -16,7 +19,8 @@ use super::item::Item;
 use super::named::Names;
 use crate::id::ObjectId;
 
-/// Prefix of heads that keep only their object, not what it names: they record that something was removed.
+/// Prefix of heads that keep only their object, not what it names.
+/// Release 0.1.0 wrote such a head to record that an image was removed.
 pub const REMOVED: &str = "removed.";
 
 /// Maximum number of heads in a store: one for each image and a few for the fabric.
@@ -69,6 +73,7 @@ impl Store {
         self.change(|| {
             let before = self.head(name).ok().flatten();
             let existed = self.heads_dir().remove(name)?;
+            // For any kind of head: the caller wants to be rid of the object.
             self.clear_recent(before.map(Item::Object));
             Ok(existed)
         })

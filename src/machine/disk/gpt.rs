@@ -173,27 +173,40 @@ pub(super) fn has_protective_mbr(disk: &[u8]) -> bool {
     disk.get(450) == Some(&0xee) && disk.get(510..512) == Some(&[0x55, 0xaa])
 }
 
-/// Whether both ends of a disk contain only zeros and blocks of a table whose partition names start with `name`.
-/// After a power cut, any subset of the table's blocks may be on the disk.
-pub(super) fn is_part_of_table(head: &[u8], tail: &[u8], block: u64, name: &str) -> bool {
-    let zero = |bytes: &[u8]| bytes.iter().all(|byte| *byte == 0);
-    let cut = |bytes: &[u8], at: u64| usize::try_from(at).unwrap_or(usize::MAX).min(bytes.len());
-    let is_header = |bytes: &[u8]| zero(bytes) || bytes.starts_with(SIGNATURE);
-    let is_entry =
-        |entry: &[u8]| zero(entry) || partition(entry, block).is_some_and(|part| part.name.starts_with(name));
-    let are_entries = |bytes: &[u8]| bytes.chunks(ENTRY).all(is_entry);
-    let (first, rest) = head.split_at(cut(head, block));
-    let (header, rest) = rest.split_at(cut(rest, block));
-    let (entries, rest) = rest.split_at(cut(rest, entries_length(block)));
-    let (before, table) = tail.split_at(tail.len() - cut(tail, self::tail(block)));
-    let (second_entries, second_header) = table.split_at(table.len() - cut(table, block));
-    (zero(first) || has_protective_mbr(first))
+/// Whether the ends of a disk hold nothing but zeros and blocks of our own table, so that they are safe to overwrite.
+///
+/// After a power cut while the table was written, any subset of its blocks may be on the disk, or none. Our partitions
+/// have names that begin with `name_prefix`. `start` and `end` are the first and the last bytes of the disk. They may be
+/// longer than the table, and must be zero beyond it.
+pub(super) fn is_part_of_table(start: &[u8], end: &[u8], block: u64, name_prefix: &str) -> bool {
+    let is_zero = |bytes: &[u8]| bytes.iter().all(|byte| *byte == 0);
+    let is_header = |bytes: &[u8]| is_zero(bytes) || bytes.starts_with(SIGNATURE);
+    let is_ours =
+        |entry: &[u8]| partition(entry, block).is_some_and(|part| part.name.starts_with(name_prefix));
+    let are_entries = |bytes: &[u8]| bytes.chunks(ENTRY).all(|entry| is_zero(entry) || is_ours(entry));
+
+    let (mbr, after_mbr) = split_first(start, block);
+    let (header, after_header) = split_first(after_mbr, block);
+    let (entries, after_table) = split_first(after_header, entries_length(block));
+    let (before_backup, backup) = split_last(end, tail(block));
+    let (backup_entries, backup_header) = split_last(backup, block);
+    (is_zero(mbr) || has_protective_mbr(mbr))
         && is_header(header)
         && are_entries(entries)
-        && zero(rest)
-        && zero(before)
-        && are_entries(second_entries)
-        && is_header(second_header)
+        && is_zero(after_table)
+        && is_zero(before_backup)
+        && are_entries(backup_entries)
+        && is_header(backup_header)
+}
+
+/// Splits `bytes` after the first `length` of them, or at their end if there are fewer.
+fn split_first(bytes: &[u8], length: u64) -> (&[u8], &[u8]) {
+    bytes.split_at(bytes.len().min(length.try_into().unwrap_or(usize::MAX)))
+}
+
+/// Splits `bytes` before the last `length` of them, or at their start if there are fewer.
+fn split_last(bytes: &[u8], length: u64) -> (&[u8], &[u8]) {
+    bytes.split_at(bytes.len().saturating_sub(length.try_into().unwrap_or(usize::MAX)))
 }
 
 fn partition(entry: &[u8], block: u64) -> Option<Partition> {

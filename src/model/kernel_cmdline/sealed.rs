@@ -107,7 +107,7 @@ pub fn booted(state: &Path) -> anyhow::Result<String> {
 ///
 /// # Errors
 /// If it cannot be written.
-pub fn complete(state: &Path, line: &str) -> anyhow::Result<()> {
+pub fn save_line(state: &Path, line: &str) -> anyhow::Result<()> {
     replace_file(&state.join(COMPLETED), line.as_bytes())
 }
 

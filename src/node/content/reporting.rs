@@ -61,6 +61,20 @@ pub(crate) struct CopyReporter {
 /// The roots of which this node has a spare copy, each with the time since which it has had too few holders.
 type Scarce = BTreeMap<BlobId, Instant>;
 
+/// What this node has last announced.
+struct Announcement {
+    roots: BTreeSet<Hash>,
+    /// The revision of the topic of holders at that time.
+    revision: Revision,
+    at: Instant,
+}
+
+impl Announcement {
+    fn is_outdated(&self, roots: &BTreeSet<Hash>, revision: Revision) -> bool {
+        self.roots != *roots || self.revision != revision || self.at.elapsed() >= REFRESH
+    }
+}
+
 impl Task for CopyReporter {
     const NAME: &'static str = "copies";
     const ON_FAILURE: OnFailure = OnFailure::Restart;
@@ -68,34 +82,27 @@ impl Task for CopyReporter {
 
     async fn run(&mut self) -> anyhow::Result<()> {
         let mut scarce = Scarce::new();
-        // The roots and the revision of the topic at the last announcement.
-        let mut announced = None;
-        let mut announced_at = Instant::now();
-        let mut room_mib = self.room_mib();
-        let mut has_changed = true;
-        let mut reported_before = BTreeSet::new();
+        let mut announced: Option<Announcement> = None;
         // When this node last stopped reporting a root.
         let mut withdrawn_at = None;
+        let mut room_mib = self.room_mib();
+        let mut has_changed = true;
         loop {
-            let own = self.release.get();
-            let own_root = own.as_ref().map_or(OwnRoot::Missing, |own| self.own_root(own));
-            let reported = self.roots_to_report(&mut scarce);
-            if !reported_before.is_subset(&reported) {
+            let roots = self.roots_to_report(&mut scarce);
+            if announced.as_ref().is_some_and(|last| !last.roots.is_subset(&roots)) {
                 withdrawn_at = Some(Instant::now());
             }
-            reported_before.clone_from(&reported);
             if self.must_delay_offer(withdrawn_at) {
                 room_mib = 0;
             }
-            self.offer.set(Offer { release: own.map(|own| own.id), own_root, spare_mib: room_mib });
+            self.offer_room(room_mib);
 
-            let current = Some((reported.clone(), self.holders.revision()));
+            let revision = self.holders.revision();
             // Skip this while nothing changes, because reading a topic takes a pass over all records.
-            if current != announced || announced_at.elapsed() >= REFRESH {
-                holders::announce(&self.holders, self.options.node, &reported).await;
+            if announced.as_ref().is_none_or(|last| last.is_outdated(&roots, revision)) {
+                holders::announce(&self.holders, self.options.node, &roots).await;
                 self.reports.set(Arc::new(self.holders.read().await));
-                announced = current;
-                announced_at = Instant::now();
+                announced = Some(Announcement { roots, revision, at: Instant::now() });
             }
 
             if has_changed {
@@ -106,7 +113,8 @@ impl Task for CopyReporter {
                 // Commands change the store without telling the node.
                 () = next_poll() => false,
             };
-            // Do not measure at each poll: free memory varies with jobs, so thousands of nodes would keep announcing new offers.
+            // A poll alone does not measure the room: free memory varies with jobs, so thousands of nodes would keep
+            // announcing new offers. Only a node that offers nothing, as during a delay, measures each time.
             if has_changed || room_mib == 0 {
                 room_mib = self.room_mib();
             }
@@ -132,11 +140,19 @@ impl CopyReporter {
         .await;
     }
 
-    /// Whether a node that offers no room must not begin to offer any yet.
+    /// Publishes this node's offer. The swarm calls the room `spare_mib`, which has nothing to do with spare copies.
+    fn offer_room(&self, room_mib: u32) {
+        let own = self.release.get();
+        let own_root = own.as_ref().map_or(OwnRoot::Missing, |own| self.own_root(own));
+        self.offer.set(Offer { release: own.map(|own| own.id), own_root, spare_mib: room_mib });
+    }
+
+    /// Whether the offer must stay at zero for now, to prevent this race:
     ///
-    /// A node offers no room so that other keepers take over its roots. It then deletes its copies, and has room again.
-    /// The new offer would reach other nodes before the withdrawal of the copies. They would choose this node as a keeper
-    /// again, and the real keepers would delete their copies.
+    /// 1. This node runs short of memory and offers no room, so other nodes become the keepers of its roots.
+    /// 2. It deletes its copies, withdraws their records, and has room again.
+    /// 3. Its new offer arrives first, because descriptions spread faster than records.
+    /// 4. It seems to have both room and the roots, and is chosen as a keeper again. The real keepers delete their copies.
     fn must_delay_offer(&self, withdrawn_at: Option<Instant>) -> bool {
         self.offer.get().spare_mib == 0 && withdrawn_at.is_some_and(|at| at.elapsed() < WITHDRAWAL)
     }
@@ -194,10 +210,11 @@ impl CopyReporter {
         match duty(copies, me.node) {
             // This node is one of the root's keepers.
             Duty::Replicate => true,
-            // Enough other nodes are sure to keep the root.
+            // Enough other holders are keepers, or run the root, and so will not delete it.
             Duty::Free => false,
-            // Too few are. A copy that is reported already stays reported.
+            // In the other cases this node must retain its copy. If it has reported the copy, it continues to.
             Duty::Retain if copies.is_holder(me) => true,
+            // Enough other nodes have reported their copies, even if some are only spare ones.
             Duty::Retain if copies.holders().count() >= REPLICAS => false,
             // Each node waits for a different time, so that only a few of those with a spare copy report it.
             Duty::Retain => {

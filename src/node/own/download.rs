@@ -36,7 +36,7 @@ use tokio::time::Instant;
 
 use self::operator_release::booted_releases;
 use super::booting_machines::BootingMachines;
-use super::network::NetworkClient;
+use super::network::SystemClient;
 use super::next_boot::BootPlanner;
 use crate::content::choice::Catalog;
 use crate::content::fetch::{Fetcher, Role, has_store_error, lacks_room};
@@ -74,7 +74,7 @@ pub(crate) struct Download {
     pub(crate) planner: BootPlanner,
     pub(crate) own_settings: Reader<Option<Shared<ActiveSettings>>>,
     pub(crate) phase: Reader<Phase>,
-    pub(crate) network: NetworkClient,
+    pub(crate) system: SystemClient,
     pub(crate) begin_sharing: mpsc::Sender<()>,
     pub(crate) release: Writer<Option<Shared<KnownRelease>>>,
     pub(crate) downloaded: Writer<Downloaded>,
@@ -240,7 +240,7 @@ impl Download {
             self.wait_approved(known).await;
         }
         if self.options.role.owns_machine() {
-            self.network.ask(self.own_settings.known().await).await?;
+            self.system.ask(self.own_settings.known().await).await?;
         }
         Ok(())
     }

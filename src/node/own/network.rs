@@ -45,7 +45,7 @@ const ROOT_POLL: Duration = Duration::from_millis(500);
 const RELOAD_TIMEOUT: Duration = Duration::from_secs(3);
 
 /// Asks the task `system` for the network of these settings, and gets the answer when it works or is undone.
-pub(crate) type NetworkClient = Client<Shared<ActiveSettings>, ()>;
+pub(crate) type SystemClient = Client<Shared<ActiveSettings>, ()>;
 
 /// What [`Network`] is asked to do. Each request can be repeated.
 #[derive(Clone)]

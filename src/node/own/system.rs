@@ -126,7 +126,7 @@ fn is_full(path: &str) -> bool {
 struct Workers<'a> {
     runner: Runner,
     trials: Trials,
-    network_requests: &'a mut Requests<Shared<ActiveSettings>, ()>,
+    requests: &'a mut Requests<Shared<ActiveSettings>, ()>,
     packages: &'a mut Packages,
     journal: &'a mut Journal,
 }
@@ -152,7 +152,7 @@ pub(crate) struct SystemSync {
     /// The roots that PID 1 wants configured.
     pub(crate) roots: mpsc::Receiver<PathBuf>,
     /// Requests to configure the interfaces. The download sends one before it fetches anything large.
-    pub(crate) network_requests: Requests<Shared<ActiveSettings>, ()>,
+    pub(crate) requests: Requests<Shared<ActiveSettings>, ()>,
     pub(crate) trial: trial::Inputs,
     pub(crate) phase: Reader<Phase>,
     pub(crate) packages: Packages,
@@ -166,13 +166,13 @@ impl Task for SystemSync {
     const STOPS: Stops = Stops::First;
 
     async fn run(&mut self) -> anyhow::Result<()> {
-        let Self { system, roots, network_requests, trial, phase, packages, journal } = self;
+        let Self { system, roots, requests, trial, phase, packages, journal } = self;
         let mut trials = Trials::resume(trial.clone());
         let mut network = Vec::new();
         let stays = loop {
             tokio::select! {
                 biased;
-                Some((settings, answer)) = network_requests.recv() => {
+                Some((settings, answer)) = requests.recv() => {
                     network = trials.try_network(&settings).await;
                     // The client may be gone.
                     let _ = answer.send(());
@@ -186,7 +186,7 @@ impl Task for SystemSync {
         };
         if !stays {
             // A service takes over from this process and applies the network. Until then, requests only get an answer.
-            while let Some((_, answer)) = network_requests.recv().await {
+            while let Some((_, answer)) = requests.recv().await {
                 let _ = answer.send(());
             }
             return Ok(());
@@ -196,7 +196,7 @@ impl Task for SystemSync {
         // For scripts that export metrics.
         let _ = std::fs::create_dir_all(state.join(METRICS));
         let runner = Runner::resume(state, linux::kexec::has_systemd()).await;
-        let mut workers = Workers { runner, trials, network_requests, packages, journal };
+        let mut workers = Workers { runner, trials, requests, packages, journal };
         loop {
             system.follow(&system.settings.known().await, &mut workers).await;
             workers.packages.retry();
@@ -273,7 +273,7 @@ impl OwnSystem {
         let mut announced: Option<Vec<String>> = None;
         let mut was_waiting = false;
         loop {
-            let Workers { runner, trials, network_requests, packages, journal } = workers;
+            let Workers { runner, trials, requests, packages, journal } = workers;
             let earlier = std::mem::replace(&mut nics, self.nics.get());
             let has_problems = !network.is_empty() || !nics.problems.is_empty();
             if has_problems && nics.present.iter().any(|nic| !earlier.present.contains(nic)) {
@@ -365,7 +365,7 @@ impl OwnSystem {
                 is_due = trials.advance(was_waiting) => if is_due {
                     return;
                 },
-                Some((_, answer)) = network_requests.recv() => {
+                Some((_, answer)) = requests.recv() => {
                     // The network is applied already.
                     let _ = answer.send(());
                 }

@@ -1,4 +1,6 @@
-//! The members of a private fabric of format 1: one object with a signed statement for each name.
+//! Migrates the members of a private fabric from format 1, which release 0.1.0 wrote.
+//!
+//! That format has one object with a signed statement for each name. Today each member has a signed head of its own.
 
 use anyhow::Context;
 use fabric::codec;
@@ -8,7 +10,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::publish::Signer;
 
-/// The former head of the object.
+/// The store head under which format 1 kept that object.
 const HEAD: &str = "members";
 /// The first bytes of the object.
 const MAGIC: &[u8] = b"BFMEMBER";
@@ -36,7 +38,7 @@ impl Statement for Membership {
     }
 }
 
-/// Signs a head for each name that belongs to a node.
+/// Reads and verifies the old list, and signs a head for each name that belongs to a node.
 pub(super) fn sign(signer: &mut Signer<'_>) -> anyhow::Result<()> {
     let fabric = signer.fabric;
     let Some(id) = fabric.store.head(HEAD)? else { return Ok(()) };

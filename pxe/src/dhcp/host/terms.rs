@@ -249,7 +249,7 @@ fn search(reply: &Packet) -> Vec<String> {
     if !list.is_empty() {
         return list;
     }
-    domain_names(&text(reply, OptionCode::DomainName).unwrap_or_default())
+    domain_names(text(reply, OptionCode::DomainName).unwrap_or_default())
 }
 
 /// Splits the option `domain-name` into search domains. Skips names with odd characters.

@@ -23,7 +23,7 @@ use crate::own::hosts::Hosts;
 use crate::own::lazy_root::LazyRoot;
 use crate::own::lease::LeaseClient;
 use crate::own::lease::ipv6::Ipv6LeaseClient;
-use crate::own::network::{Network, NetworkClient, Repairs, ServingCheck};
+use crate::own::network::{Network, Repairs, ServingCheck, SystemClient};
 use crate::own::settings::OwnSettings;
 use crate::own::soft_reboot::Comparison;
 use crate::own::system::background::{Journal, Packages};
@@ -42,7 +42,7 @@ use crate::subjects::{
 
 impl Wiring {
     /// Starts the tasks that download and keep blobs. Returns the channel on which a message starts sharing the root.
-    fn start_content(&mut self, write: ContentWriters, system_client: NetworkClient) -> mpsc::Sender<()> {
+    fn start_content(&mut self, write: ContentWriters, system_client: SystemClient) -> mpsc::Sender<()> {
         let read = &self.read;
         let options = &self.options;
         let (begin_sharing, begin) = mpsc::channel(1);
@@ -54,7 +54,7 @@ impl Wiring {
             planner: self.planner(),
             own_settings: read.own_settings.clone(),
             phase: read.phase.clone(),
-            network: system_client,
+            system: system_client,
             begin_sharing: begin_sharing.clone(),
             release: write.release,
             downloaded: write.downloaded,
@@ -235,8 +235,9 @@ impl Wiring {
     fn start_leases(&mut self, identity: Identity, lease: Writer<ClientLease>) {
         let families = self.options.families;
         // Only one client reports lease faults: that of IPv4, or that of IPv6 on a machine without IPv4.
-        let mut lease_fault = Some(self.fault_slot(FaultSource::Lease));
-        if let Some(lease_fault) = lease_fault.take_if(|_| families.has_ipv4()) {
+        let lease_fault = self.fault_slot(FaultSource::Lease);
+        let mut ipv6_lease_fault = None;
+        if families.has_ipv4() {
             self.tasks.spawn(LeaseClient {
                 options: Arc::clone(&self.options),
                 identity,
@@ -248,6 +249,8 @@ impl Wiring {
                 lease,
                 lease_fault,
             });
+        } else {
+            ipv6_lease_fault = Some(lease_fault);
         }
         if let Some(address) = families.ipv6(self.options.address.addr()) {
             self.tasks.spawn(Ipv6LeaseClient {
@@ -256,7 +259,7 @@ impl Wiring {
                 address,
                 events: self.events.clone(),
                 link: self.read.link.clone(),
-                lease_fault,
+                lease_fault: ipv6_lease_fault,
             });
         }
     }
@@ -293,7 +296,7 @@ impl Wiring {
         self.tasks.spawn(SystemSync {
             system,
             roots,
-            network_requests: system_requests,
+            requests: system_requests,
             trial,
             phase: read.phase.clone(),
             packages,
