@@ -22,7 +22,7 @@ use std::path::{Component, Path};
 
 use anyhow::{Context, ensure};
 use model::kernel_cmdline::sealed;
-use model::paths::PROGRAM;
+use model::paths::PROGRAM_DIRECTORY;
 use nix::mount::{MntFlags, MsFlags, mount, umount2};
 
 use crate::carry::{self, Carried};
@@ -35,13 +35,14 @@ const NEXT_ROOT: &str = "/run/nextroot";
 pub const SUPPORTED: &str = "etc/bootfabric/soft-reboot";
 /// A second marker file in each first stage. Nodes of 0.6.0 require it for a soft reboot while a volume is active.
 pub const KEEPS_DEVICES: &str = "etc/bootfabric/soft-reboot-devices";
-/// Where the next first stage finds the previous state directory. That this path exists shows it a soft reboot.
+/// Where the next first stage finds the previous state directory.
+/// If this path exists, the first stage knows that a soft reboot has started it.
 pub const PASSED_STATE: &str = "/passed/state";
 /// Where the next first stage finds the directory of the previous program, which it deletes to free its memory.
 pub const PASSED_PROGRAM: &str = "/passed/bin";
-/// A subdirectory of the state directory. The next first stage deletes all else there, and moves its content up.
+/// A subdirectory of the state directory. The next first stage replaces the old state with this directory's content.
 pub const NEXT_STATE: &str = "next-state";
-/// The file in the state directory that identifies a boot under a kernel that was running before.
+/// The file in the state directory that holds the boot id after a soft reboot, because the kernel's id does not change.
 const BOOT_ID: &str = "boot-id";
 
 /// The bits of a mode with the type of a file, and three types (inode(7)).
@@ -57,9 +58,9 @@ pub struct Next<'a> {
     pub carried: Carried<'a>,
     /// The next boot's kernel command line, which only the first stage and the node read.
     pub line: &'a str,
-    /// Whether the blobs are on the filesystem of the state directory. A store on a disk keeps them by itself.
+    /// Whether to hard-link the blobs into the next state. False for a store on a disk, where they survive anyway.
     pub links_blobs: bool,
-    /// The files of the state directory that describe the running kernel.
+    /// The files to copy into the next state, because they describe the kernel, which keeps running.
     pub kept: &'a [&'a str],
 }
 
@@ -108,9 +109,7 @@ fn fill(root: &Path, state: &Path, next: &Next<'_>) -> anyhow::Result<()> {
     // Fail if an active block device, such as a volume, would not work after the soft reboot.
     devices::check(Path::new("/"))?;
     write_state(state, next).context("cannot prepare the next state directory")?;
-    for (source, target) in
-        [(state, PASSED_STATE), (Path::new(PROGRAM).parent().unwrap_or(state), PASSED_PROGRAM)]
-    {
+    for (source, target) in [(state, PASSED_STATE), (Path::new(PROGRAM_DIRECTORY), PASSED_PROGRAM)] {
         let target = root.join(target.trim_start_matches('/'));
         fs::create_dir_all(&target)?;
         mount(Some(source), &target, None::<&str>, MsFlags::MS_BIND, None::<&str>)

@@ -31,6 +31,8 @@ pub const CRASH: &str = "crash.json";
 
 /// This program, copied for the booted system.
 pub const PROGRAM: &str = "/run/bootfabric/bin/bootfabric";
+/// The directory of [`PROGRAM`].
+pub const PROGRAM_DIRECTORY: &str = "/run/bootfabric/bin";
 
 /// The directory of the initramfs with the boot loader for disks.
 pub const LOADER: &str = "/usr/lib/bootfabric/disk";

@@ -24,7 +24,7 @@ impl<'a> Copies<'a> {
 
     /// Returns nodes that may have parts of the root: two copies that are damaged in different places make a whole one.
     pub(crate) fn partial_sources(self, me: NodeId) -> Vec<&'a MemberInfo> {
-        let had_it = |node: &MemberInfo| self.reports.get(self.root.blob.blob, node.node) == Some(false);
+        let had_it = |node: &MemberInfo| self.reports.get(self.root.id(), node.node) == Some(false);
         let mut sources: Vec<_> =
             self.nodes.iter().filter(|node| had_it(node) || self.root.is_run_by(node)).collect();
         sources.retain(|node| node.node != me && !self.is_holder(node));

@@ -11,7 +11,7 @@ use config::network::links::{Link, Links};
 use linux::root_dir::RootDir;
 use machine::lazy_root::WAITER;
 use machine::network::{self, managers, online};
-use model::paths::{PROGRAM, STATE, STORE};
+use model::paths::{PROGRAM, PROGRAM_DIRECTORY, STATE, STORE};
 
 use crate::library_cache;
 use crate::nic::Nic;
@@ -159,7 +159,7 @@ pub(crate) fn write_labels(run: &Path, labels: &OwnLabels) -> io::Result<()> {
 /// Returns the unit that sets `labels`. `mounts` is the table of mounts.
 fn label_commands(OwnLabels { program, state }: &OwnLabels, mounts: &str) -> String {
     // An upgrade of the node puts a new file there, which gets the label of the directory.
-    let programs = Path::new(PROGRAM).parent().unwrap_or(Path::new(PROGRAM));
+    let programs = Path::new(PROGRAM_DIRECTORY);
     let own = |point: &Path| point == STATE || point == STORE || point == programs;
     let mut points = mounts.lines().filter_map(|line| line.split(' ').nth(1)).map(Path::new);
     // The layers of an overlay are mounted there as well, and have labels of their own.

@@ -86,9 +86,9 @@ impl ReplicaKeeper {
         let nodes = self.nodes.get();
         let reports = self.reports.get();
         let copies = Copies { root, nodes: &nodes, reports: &reports };
-        let stored = self.store.amount(root.blob.blob);
+        let stored = self.store.amount(root.id());
         RootFacts {
-            blob: root.blob.blob,
+            blob: root.id(),
             duty: Some(duty(copies, me)),
             stored,
             is_foreign: root.is_foreign,
@@ -106,7 +106,7 @@ impl ReplicaKeeper {
 
     /// Downloads a root, as long as it is in use.
     async fn download(&mut self, root: &Root) -> anyhow::Result<()> {
-        let blob = root.blob.blob;
+        let blob = root.id();
         self.unfinished.insert(blob);
         let is_unused = self.in_use.until(|all| all.values().all(|known| known.release.root.blob != blob));
         tokio::select! {
@@ -120,7 +120,7 @@ impl ReplicaKeeper {
     /// Deletes the parts of roots that went out of use during their download.
     async fn delete_unfinished(&mut self, in_use: &[Root]) -> anyhow::Result<()> {
         for blob in self.unfinished.clone() {
-            if in_use.iter().any(|root| root.blob.blob == blob) {
+            if in_use.iter().any(|root| root.id() == blob) {
                 continue;
             }
             self.unfinished.remove(&blob);

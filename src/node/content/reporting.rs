@@ -1,8 +1,14 @@
 //! Announces which roots this node stores, and how much room it offers for more. Reads the other nodes' reports.
 //!
-//! The offer is part of the node's description in the swarm; each copy is a record. A spare copy is one on disk, or one
-//! staged for a rollout. Many machines may have one, so it is reported only when other nodes need it. A *holder* is a node
-//! that reports a copy. The *keepers* of a root are the few nodes with room that are chosen to store it for the others.
+//! | what the node has | how it reports that | when |
+//! |---|---|---|
+//! | room for roots that it does not run | in its [`Offer`], a part of its description in the swarm | always |
+//! | the root that it runs | in its `Offer` too | always |
+//! | a replica: a root in memory that it stores for other nodes | by a record | always |
+//! | a spare copy: a root on its disk, or one staged for a rollout | by a record | only if needed, as many nodes may have one |
+//!
+//! An operator's computer writes a record for each root. A *holder* is a node that reports a root. The *keepers* of a root
+//! are the few nodes with room that are chosen to store a replica.
 //!
 //! [`CopyReporter`] never waits for a download, so a copy that is gone is withdrawn at once. It reads `in_use`, `release`,
 //! `downloaded`, `phase`, `share`, `staged`, `replicas`, `step`, `fitness`, the topic of holders, and the swarm's members.
@@ -49,6 +55,7 @@ pub(crate) struct CopyReporter {
     pub(crate) phase: Reader<Phase>,
     pub(crate) share: Reader<Option<(BlobId, ShareReport)>>,
     pub(crate) staged: Reader<Option<BlobId>>,
+    /// Only wakes this task: it changes when the node has fetched or deleted a replica.
     pub(crate) replicas: Reader<Revision>,
     pub(crate) step: Reader<OwnStep>,
     /// Also changes when a copy becomes damaged, or whole again.
@@ -75,6 +82,31 @@ impl Announcement {
     }
 }
 
+/// The room that this node offers.
+#[derive(Default)]
+struct Room {
+    offered_mib: u32,
+    /// When this node last stopped reporting a root.
+    withdrawn_at: Option<Instant>,
+}
+
+impl Room {
+    /// Offers `measured_mib`.
+    ///
+    /// But an offer of zero stays for [`WITHDRAWAL`] after the node has stopped reporting a root, to prevent this race:
+    ///
+    /// 1. The node runs short of memory and offers no room, so other nodes become the keepers of its roots.
+    /// 2. It deletes its replicas, withdraws their records, and has room again.
+    /// 3. Its new offer arrives first, because descriptions spread faster than records.
+    /// 4. It seems to have both room and the roots, and is chosen as a keeper again. The real keepers delete their replicas.
+    fn offer(&mut self, measured_mib: u32) {
+        let is_withdrawing = self.withdrawn_at.is_some_and(|at| at.elapsed() < WITHDRAWAL);
+        if self.offered_mib > 0 || !is_withdrawing {
+            self.offered_mib = measured_mib;
+        }
+    }
+}
+
 impl Task for CopyReporter {
     const NAME: &'static str = "copies";
     const ON_FAILURE: OnFailure = OnFailure::Restart;
@@ -82,20 +114,22 @@ impl Task for CopyReporter {
 
     async fn run(&mut self) -> anyhow::Result<()> {
         let mut scarce = Scarce::new();
+        let mut room = Room::default();
         let mut announced: Option<Announcement> = None;
-        // When this node last stopped reporting a root.
-        let mut withdrawn_at = None;
-        let mut room_mib = self.room_mib();
+        // Whether a change of an input has started this pass, and not a poll.
         let mut has_changed = true;
         loop {
+            // A poll leaves an existing offer alone: free memory varies with jobs, so thousands of nodes would keep
+            // announcing new offers.
+            let must_measure = has_changed || room.offered_mib == 0;
+            let measured_mib = if must_measure { self.room_mib() } else { room.offered_mib };
+            // Read the roots after the room, so that a deletion which has made room is noticed as a withdrawal.
             let roots = self.roots_to_report(&mut scarce);
             if announced.as_ref().is_some_and(|last| !last.roots.is_subset(&roots)) {
-                withdrawn_at = Some(Instant::now());
+                room.withdrawn_at = Some(Instant::now());
             }
-            if self.must_delay_offer(withdrawn_at) {
-                room_mib = 0;
-            }
-            self.offer_room(room_mib);
+            room.offer(measured_mib);
+            self.publish_offer(room.offered_mib);
 
             let revision = self.holders.revision();
             // Skip this while nothing changes, because reading a topic takes a pass over all records.
@@ -105,6 +139,7 @@ impl Task for CopyReporter {
                 announced = Some(Announcement { roots, revision, at: Instant::now() });
             }
 
+            // More changes often follow the one that this pass has handled.
             if has_changed {
                 sleep(COLLECT).await;
             }
@@ -113,11 +148,6 @@ impl Task for CopyReporter {
                 // Commands change the store without telling the node.
                 () = next_poll() => false,
             };
-            // A poll alone does not measure the room: free memory varies with jobs, so thousands of nodes would keep
-            // announcing new offers. Only a node that offers nothing, as during a delay, measures each time.
-            if has_changed || room_mib == 0 {
-                room_mib = self.room_mib();
-            }
         }
     }
 }
@@ -140,21 +170,10 @@ impl CopyReporter {
         .await;
     }
 
-    /// Publishes this node's offer. The swarm calls the room `spare_mib`, which has nothing to do with spare copies.
-    fn offer_room(&self, room_mib: u32) {
+    fn publish_offer(&self, room_mib: u32) {
         let own = self.release.get();
         let own_root = own.as_ref().map_or(OwnRoot::Missing, |own| self.own_root(own));
         self.offer.set(Offer { release: own.map(|own| own.id), own_root, spare_mib: room_mib });
-    }
-
-    /// Whether the offer must stay at zero for now, to prevent this race:
-    ///
-    /// 1. This node runs short of memory and offers no room, so other nodes become the keepers of its roots.
-    /// 2. It deletes its copies, withdraws their records, and has room again.
-    /// 3. Its new offer arrives first, because descriptions spread faster than records.
-    /// 4. It seems to have both room and the roots, and is chosen as a keeper again. The real keepers delete their copies.
-    fn must_delay_offer(&self, withdrawn_at: Option<Instant>) -> bool {
-        self.offer.get().spare_mib == 0 && withdrawn_at.is_some_and(|at| at.elapsed() < WITHDRAWAL)
     }
 
     /// Returns how much of its own root this node keeps. A root that it is about to unpack and delete does not count.
@@ -176,7 +195,7 @@ impl CopyReporter {
         let mut reported = BTreeSet::new();
         let earlier = std::mem::take(scarce);
         for root in self.in_use.read(roots_of) {
-            let blob = root.blob.blob;
+            let blob = root.id();
             if self.store.amount(blob) != Amount::Whole {
                 continue;
             }
@@ -219,7 +238,7 @@ impl CopyReporter {
             // Each node waits for a different time, so that only a few of those with a spare copy report it.
             Duty::Retain => {
                 let since = since.unwrap_or_else(Instant::now);
-                scarce.insert(root.blob.blob, since);
+                scarce.insert(root.id(), since);
                 since.elapsed() >= report_delay(copies, me)
             }
         }
@@ -236,10 +255,10 @@ impl CopyReporter {
         };
         let own = self.release.get().map(|own| own.release.root.blob);
         let mut roots = Vec::new();
-        for Root { blob: root, .. } in self.in_use.read(roots_of) {
-            if own != Some(root.blob) {
-                let held = self.store.held_bytes(root.blob);
-                roots.push(Stored { size: root.size, held });
+        for root in self.in_use.read(roots_of) {
+            if own != Some(root.id()) {
+                let held = self.store.held_bytes(root.id());
+                roots.push(Stored { size: root.blob.size, held });
             }
         }
         offer_mib(free, &roots)
@@ -249,7 +268,7 @@ impl CopyReporter {
     fn free_bytes(&self) -> anyhow::Result<u64> {
         let own = self.release.get().context("this node has no release yet")?;
         ensure!(self.options.root_cache(own.release.root_mode).is_none(), "it only caches its own root");
-        // A root that is not in the store was unpacked, or its download has not begun.
+        // Ask the download, and not the store: a root that is complete may have been unpacked and deleted from there.
         ensure!(self.downloaded.get() == Downloaded::Root, "its own root is not complete yet");
         ensure!(!self.step.get().is_leaving(), "a rollout may reboot it");
         ensure!(self.fitness.read(Fitness::serves), "it has stepped back");

@@ -122,7 +122,7 @@ impl Task for Download {
 
     async fn run(&mut self) -> anyhow::Result<()> {
         self.serve_stored().await;
-        if let Some(seal) = self.options.unchecked {
+        if let Some(seal) = self.options.image_to_check {
             self.check_sealed(seal).await;
             return Ok(());
         }

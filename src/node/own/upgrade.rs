@@ -30,7 +30,7 @@ use tokio::time::{Instant, sleep, sleep_until};
 use tokio_util::sync::CancellationToken;
 
 use self::last_copy::Machine;
-use self::tasks::{Assignment, Tasks};
+use self::tasks::{Assignment, UpgradeWorker};
 use super::disk::{DesiredState, OwnDisk, Proof, slots_around};
 use super::init;
 use crate::content::choice::{BootingMachine, Catalog, Choice};
@@ -63,7 +63,7 @@ struct Running<'a> {
 pub(crate) struct Upgrader {
     pub(crate) options: Arc<Options>,
     pub(crate) events: Events,
-    pub(crate) tasks: Tasks,
+    pub(crate) worker: UpgradeWorker,
     pub(crate) catalog: Catalog,
     pub(crate) phase: Reader<Phase>,
     pub(crate) release: Reader<Option<Shared<KnownRelease>>>,
@@ -104,13 +104,13 @@ impl supervisor::Task for Upgrader {
             return Ok(());
         }
         // Only now is this process in the machine's root.
-        match OwnDisk::find(&self.tasks.planner).await {
-            Ok(disk) => self.tasks.disk = disk,
+        match OwnDisk::find(&self.worker.planner).await {
+            Ok(disk) => self.worker.disk = disk,
             Err(error) => {
                 self.disk_problem.set(Some(format!("disk: {error:#}")));
             }
         }
-        let follow = self.tasks.disk.as_ref().map(|disk| disk.follow(&self.disk_problem));
+        let follow = self.worker.disk.as_ref().map(|disk| disk.follow(&self.disk_problem));
         tokio::select! {
             () = self.drive(mac, memory, &file) => {}
             Some(()) = OptionFuture::from(follow) => {}
@@ -130,7 +130,7 @@ impl Upgrader {
         let why = state.rollout_failure().map_or_default(|(why, _)| why.to_owned());
         // The node that serves a kernel advances the step. After a boot from its disk, the machine must do that itself.
         let is_from_disk = self.options.first_peers.is_empty()
-            && matches!(slots_around(&self.options, self.tasks.fetcher.store.path()).await, Ok(Some(_)));
+            && matches!(slots_around(&self.options, self.worker.fetcher.store.path()).await, Ok(Some(_)));
         let step = if is_from_disk { state.step.after_new_kernel() } else { state.step };
         PersistedState::after_boot(step, why, state.baseline)
             .with_candidate(self.candidate_at_boot(step).await)
@@ -157,9 +157,9 @@ impl Upgrader {
         let mut steps = self.catalog.rollouts.clone();
         let mut release = self.release.clone();
         let mut members = self.members.clone();
-        let mut reports = self.tasks.fetcher.holders.reports.clone();
+        let mut reports = self.worker.fetcher.holders.reports.clone();
         let mut configured = self.configured.clone();
-        let mut downloaded = self.tasks.downloaded.reader();
+        let mut downloaded = self.worker.downloaded.reader();
         let began = Instant::now();
         // A new step may allow the next one at once.
         let mut step = self.step.reader();
@@ -197,7 +197,7 @@ impl Upgrader {
                     saved = upgrade.memory().clone();
                     self.keep(file, &saved);
                 }
-                if let Some(disk) = &self.tasks.disk {
+                if let Some(disk) = &self.worker.disk {
                     disk.desired.set(self.desired(disk, mac, saved.step, assignment.as_ref(), &next));
                 }
                 self.publish_steps(&mut upgrade, &next, assignment.as_ref());
@@ -211,7 +211,7 @@ impl Upgrader {
                     Next::Run(task) if running.is_none() => {
                         let cancel = CancellationToken::new();
                         let work =
-                            self.tasks.run(task.clone(), saved.clone(), assignment, cancel.clone()).boxed();
+                            self.worker.run(task.clone(), saved.clone(), assignment, cancel.clone()).boxed();
                         running = Some(Running { task, cancel, work });
                     }
                     Next::Sleep(until) => deadline = Some(began + until),
@@ -274,7 +274,7 @@ impl Upgrader {
         if !is_open || self.options.role.stores_on_disk() {
             return None;
         }
-        let fetcher = &self.tasks.fetcher;
+        let fetcher = &self.worker.fetcher;
         let own_image = self.release.get()?.release.name.clone();
         let mut found = Vec::new();
         rollouts.with_knowledge(&online(members, Some(mac)), |knowledge| {
@@ -295,7 +295,7 @@ impl Upgrader {
         let PersistedState { step, busy, baseline, .. } = upgrade.memory();
         let (why, trouble) = upgrade.memory().reason();
         if !needs_root(assignment.map(|assigned| assigned.rollout.action), step.state, next) {
-            self.tasks.staged.set(None);
+            self.worker.staged.set(None);
         }
         if !why.is_empty() && why != self.step.get().why {
             tracing::warn!("rollout: {why}");
@@ -308,7 +308,7 @@ impl Upgrader {
             busy: busy.clone(),
             waits_for_copy: upgrade.memory().waits_for_copy(),
             baseline: baseline.clone(),
-            downloaded: if is_downloading { self.tasks.downloaded.get() } else { 0 },
+            downloaded: if is_downloading { self.worker.downloaded.get() } else { 0 },
         });
         for (step, why) in upgrade.take_steps() {
             let group = assignment.map_or_default(|assigned| assigned.scope.to_string());

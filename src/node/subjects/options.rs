@@ -69,7 +69,7 @@ pub(crate) struct Options {
     pub(crate) epoch: u64,
     /// The seal of the running signed image: a hash by which that image recognises its release.
     /// Set only while the node finds out whether the machine has booted the right image.
-    pub(crate) unchecked: Option<Hash>,
+    pub(crate) image_to_check: Option<Hash>,
     /// The limit of `bootfabric.root-cache`, in bytes.
     root_cache: Option<u64>,
     /// The form in which other processes get these options.
@@ -93,7 +93,7 @@ impl Options {
             first_peers: config.peers(),
             release: config.release,
             epoch: config.epoch,
-            unchecked: sealed::booted(&config.state)
+            image_to_check: sealed::booted(&config.state)
                 .ok()
                 .and_then(|line| sealed::unchecked(&line))
                 .filter(|_| role.serves_first_stage()),

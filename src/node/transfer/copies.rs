@@ -50,11 +50,16 @@ impl Root {
         Self { blob: release.root, releases: vec![id], is_foreign: foreign::is_release(release) }
     }
 
+    /// Returns the id of the root's blob.
+    pub(crate) fn id(&self) -> BlobId {
+        self.blob.blob
+    }
+
     /// Returns the roots of these releases, each once.
     pub(crate) fn all<'a>(releases: impl IntoIterator<Item = (ObjectId, &'a Release)>) -> Vec<Self> {
         let mut roots: Vec<Self> = Vec::new();
         for (id, release) in releases {
-            match roots.iter_mut().find(|root| root.blob.blob == release.root.blob) {
+            match roots.iter_mut().find(|root| root.id() == release.root.blob) {
                 Some(root) => root.releases.push(id),
                 None => roots.push(Self::of(id, release)),
             }
@@ -96,7 +101,7 @@ impl<'a> Copies<'a> {
     /// Whether `node` says that it has all of the root.
     pub(crate) fn is_holder(self, node: &MemberInfo) -> bool {
         let runs_whole = self.root.is_run_by(node) && own_root(node) == OwnRoot::Whole;
-        runs_whole || self.reports.get(self.root.blob.blob, node.node) == Some(true)
+        runs_whole || self.reports.get(self.root.id(), node.node) == Some(true)
     }
 
     /// Returns the nodes that have all of the root.

@@ -34,7 +34,7 @@ pub(crate) fn keepers(copies: Copies<'_>) -> Vec<&MemberInfo> {
         .filter(|node| node.keeping.is_some() && has_room(node) && !root.is_run_by(node))
         .collect();
     ranked.sort_by_cached_key(|node| {
-        (is_operator(node), !copies.is_holder(node), Reverse(rank_hash(root.blob.blob.0, node)))
+        (is_operator(node), !copies.is_holder(node), Reverse(rank_hash(root.id().0, node)))
     });
     ranked.truncate(REPLICAS);
     ranked
@@ -92,7 +92,7 @@ pub(crate) fn offer_mib(free: u64, roots: &[Stored]) -> u32 {
 ///
 /// Thousands of machines may have one, on their disks or for a rollout, and only a few must write a record.
 pub(crate) fn report_delay(copies: Copies<'_>, me: &MemberInfo) -> Duration {
-    let seed = copies.root.blob.blob.0;
+    let seed = copies.root.id().0;
     let own = rank_hash(seed, me);
     let before = copies.nodes.iter().filter(|node| rank_hash(seed, node) > own).count();
     REPORT_STEP * (before / FIRST_REPORTERS + 1).ilog2()

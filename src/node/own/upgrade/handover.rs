@@ -17,7 +17,7 @@ use tokio::process::Command;
 use tokio::time::sleep;
 use tokio_util::sync::CancellationToken;
 
-use super::tasks::{Assignment, Tasks, failure};
+use super::tasks::{Assignment, UpgradeWorker, failure};
 use super::{SILENCE_TIMEOUT, failed_units};
 use crate::own::next_boot::StoredFile;
 use crate::supervisor::spawn_change;
@@ -27,7 +27,7 @@ const UNIT: &str = "bootfabric-handover";
 /// How long the command may run: each of the two processes waits up to 15 minutes for its downloads.
 const COMMAND_TIMEOUT: Duration = Duration::from_mins(40);
 
-impl Tasks {
+impl UpgradeWorker {
     /// Downloads the first stage with the program of the target.
     pub(super) async fn download_program(&self, assignment: &Assignment) -> Outcome {
         let target =

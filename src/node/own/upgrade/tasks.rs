@@ -80,7 +80,7 @@ impl Assignment {
 }
 
 /// Runs the tasks of an upgrade.
-pub(crate) struct Tasks {
+pub(crate) struct UpgradeWorker {
     pub(crate) options: Arc<Options>,
     pub(crate) fetcher: Fetcher,
     pub(crate) planner: BootPlanner,
@@ -101,7 +101,7 @@ pub(crate) struct Tasks {
     pub(crate) states: Topic<States>,
 }
 
-impl Tasks {
+impl UpgradeWorker {
     /// Runs a task. After `cancel`, returns as soon as all work that the task has started has stopped.
     pub(super) async fn run(
         &self,

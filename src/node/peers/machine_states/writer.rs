@@ -209,7 +209,7 @@ impl StateWriter {
     /// Returns the state of this node's own machine.
     fn own_state(&self) -> Option<(Mac, MachineState)> {
         // The node that booted the machine has written its rollout step, which only the next process recovers.
-        if self.options.unchecked.is_some() {
+        if self.options.image_to_check.is_some() {
             return None;
         }
         // First, so that a machine never seems to run without the problems that its first stage has found.

@@ -1,4 +1,16 @@
 //! Starts the tasks that download this machine's release, configure its system and upgrade it.
+//!
+//! Most of this file hands each task the channels that it reads and writes. The node's role decides which tasks start:
+//!
+//! | role | is that of | further tasks |
+//! |---|---|---|
+//! | any | all nodes, also on an operator's computer | downloads, network checks |
+//! | `configures_system` | a node that applies the configuration to its machine | `SystemSync` and its helpers |
+//! | `serves_first_stage` | the node that PID 1 of the first stage has started | the commands of PID 1 |
+//! | `manages_machine` | the node of a machine that the fabric has booted | leases, health checks, rollouts |
+//!
+//! There are two kinds of settings. `read.settings` are the fabric's active ones. `read.own_settings` are those of this
+//! machine, which differ while it tries a new configuration in waves. Each task calls the kind that it needs `settings`.
 
 use std::collections::BTreeSet;
 use std::path::PathBuf;
@@ -32,7 +44,7 @@ use crate::own::system::{OwnSystem, SystemSync};
 use crate::own::trial;
 use crate::own::trial::witnesses::Witnesses;
 use crate::own::upgrade::Upgrader;
-use crate::own::upgrade::tasks::Tasks;
+use crate::own::upgrade::tasks::UpgradeWorker;
 use crate::own::watchdog::TrialWatchdog;
 use crate::peers::downloaders::Downloaders;
 use crate::subjects::{
@@ -202,10 +214,11 @@ impl Wiring {
                 health_fault: self.fault_slot(FaultSource::Health),
             });
         } else {
+            // Without rollouts, this machine never tries a candidate, so it always wants the active settings.
             write.wanted.set(Wanted::Active);
         }
         // With Secure Boot, a short-lived node first checks that the machine has booted the right image. It needs no lease.
-        let only_checks_image = self.options.unchecked.is_some();
+        let only_checks_image = self.options.image_to_check.is_some();
         if let Some(identity) = self.options.dhcp_identity()
             && role.manages_machine()
             && !only_checks_image
@@ -325,24 +338,26 @@ impl Wiring {
     ) {
         let read = &self.read;
         let options = &self.options;
-        let tasks = Tasks {
+        // The worker does the slow steps for the `Upgrader`, such as downloads and reboots.
+        let worker = UpgradeWorker {
             options: Arc::clone(options),
             fetcher: self.fetcher(),
             planner: self.planner(),
             settings: read.own_settings.clone(),
             candidates: read.candidates.clone(),
             staged,
+            comparison: Comparison::new(self.events.clone()),
+            states: self.topics.get(),
+            // The rest is the worker's own state, which starts empty.
             disk: None,
             has_loaded: false.into(),
             fetched: None.into(),
             downloaded: Writer::default(),
-            comparison: Comparison::new(self.events.clone()),
-            states: self.topics.get(),
         };
         self.tasks.spawn(Upgrader {
             options: Arc::clone(options),
             events: self.events.clone(),
-            tasks,
+            worker,
             catalog: self.catalog(),
             phase: read.phase.clone(),
             release: read.release.clone(),

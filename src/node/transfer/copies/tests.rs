@@ -45,7 +45,7 @@ pub(crate) fn running(number: u8, root: &Root, own_root: OwnRoot) -> MemberInfo 
 }
 
 fn record(root: &Root, author: u8, value: &[u8]) -> Record {
-    let key = root.blob.blob.0.as_bytes().to_vec();
+    let key = root.id().0.as_bytes().to_vec();
     Record { topic: 0, key, author: id(author), value: value.to_vec(), age: Duration::ZERO }
 }
 
@@ -102,7 +102,7 @@ fn finds_rare_images(machines: usize, tries: usize, fresh: usize) {
     let holders_of = |image: usize| [1 + image, machines - 1 - image];
     for (image, root) in roots.iter().enumerate() {
         for machine in holders_of(image) {
-            let key = root.blob.blob.0.as_bytes().to_vec();
+            let key = root.id().0.as_bytes().to_vec();
             network.put_record(machine, topic::record(topic::HOLDERS, key, HELD.to_vec()));
         }
     }
