@@ -7,9 +7,11 @@
 //!
 //! | path in `/run/nextroot` | content |
 //! |---|---|
-//! | `/` | the unpacked first stage, with the node's key |
+//! | `/` | the unpacked first stage |
+//! | [`carry::DIRECTORY`] | the node's key and its step in a rollout, where the first stage finds them after kexec too |
 //! | [`PASSED_STATE`] | the current state directory |
-//! | [`NEXT_STATE`] in that directory | the state that the next boot starts with, with hard links to the blobs |
+//! | [`NEXT_STATE`] in that directory | the state that the next boot starts with |
+//! | [`carry::DIRECTORY`] in that one | hard links to the blobs, which cannot be in `/` because that is another filesystem |
 //! | [`PASSED_PROGRAM`] | the directory of the running program |
 
 pub mod devices;
@@ -54,14 +56,15 @@ const SYMLINK: u32 = 0o120_000;
 /// The boot that follows a soft reboot.
 #[derive(Debug, Clone, Copy)]
 pub struct Next<'a> {
-    /// The files that are passed to the next first stage.
+    /// The next first stage, with the blobs, the key and the step that it gets.
     pub carried: Carried<'a>,
     /// The next boot's kernel command line, which only the first stage and the node read.
     pub line: &'a str,
     /// Whether to hard-link the blobs into the next state. False for a store on a disk, where they survive anyway.
     pub links_blobs: bool,
-    /// The files to copy into the next state, because they describe the kernel, which keeps running.
-    pub kept: &'a [&'a str],
+    /// The names of the files in the state directory that stay valid because the kernel keeps running, such as the record
+    /// of its loaded modules. They are copied into the next state.
+    pub kernel_state_files: &'a [&'a str],
 }
 
 /// Returns an id of this boot. Unlike the kernel's, it changes at a soft reboot. `state` is the state directory.
@@ -124,30 +127,30 @@ fn write_root(root: &Path, carried: Carried<'_>) -> anyhow::Result<()> {
     unpack(carried.first_stage, root).context("cannot unpack the first stage")?;
     symlink("../init", root.join("sbin/init"))?;
     fs::write(root.join("etc/os-release"), "ID=bootfabric\n")?;
-    let directory = carry::directory_in(root);
-    fs::create_dir(&directory)?;
-    fs::set_permissions(&directory, std::os::unix::fs::PermissionsExt::from_mode(0o700))?;
+    let identity_dir = carry::directory_in(root);
+    fs::create_dir(&identity_dir)?;
+    fs::set_permissions(&identity_dir, std::os::unix::fs::PermissionsExt::from_mode(0o700))?;
     for (name, path) in carried.identity() {
-        fs::copy(path, directory.join(name))?;
+        fs::copy(path, identity_dir.join(name))?;
     }
-    Ok(carried.step.map_or(Ok(()), |step| fs::write(directory.join(carry::STEP), step))?)
+    Ok(carried.step.map_or(Ok(()), |step| fs::write(identity_dir.join(carry::STEP), step))?)
 }
 
 fn write_state(state: &Path, next: &Next<'_>) -> anyhow::Result<()> {
-    let directory = state.join(NEXT_STATE);
-    let carried = carry::directory_in(&directory);
+    let next_state = state.join(NEXT_STATE);
+    let blobs_dir = carry::directory_in(&next_state);
     // An earlier process may have left it.
-    let _ = fs::remove_dir_all(&directory);
-    fs::create_dir_all(&carried)?;
+    let _ = fs::remove_dir_all(&next_state);
+    fs::create_dir_all(&blobs_dir)?;
     for (name, path) in next.carried.blobs().filter(|_| next.links_blobs) {
-        fs::hard_link(path, carried.join(name))?;
+        fs::hard_link(path, blobs_dir.join(name))?;
     }
-    for name in next.kept.iter().filter(|name| state.join(name).exists()) {
-        fs::copy(state.join(name), directory.join(name))?;
+    for name in next.kernel_state_files.iter().filter(|name| state.join(name).exists()) {
+        fs::copy(state.join(name), next_state.join(name))?;
     }
-    fs::write(directory.join(BOOT_ID), fs::read("/proc/sys/kernel/random/uuid")?)?;
+    fs::write(next_state.join(BOOT_ID), fs::read("/proc/sys/kernel/random/uuid")?)?;
     // The running kernel keeps its old command line, so the next boot reads its own from a file.
-    sealed::save_line(&directory, next.line)
+    sealed::save_line(&next_state, next.line)
 }
 
 /// Unpacks a first stage into the empty directory `root`. Leaves out devices: systemd mounts `/dev` there.

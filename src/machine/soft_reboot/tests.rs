@@ -71,7 +71,12 @@ fn the_next_state_has_the_blobs_without_a_copy_and_a_new_line_and_id() {
         fs::write(state.path().join(name), name).unwrap();
     }
     let carried = Carried { root: Some(blob), kernel: blob, first_stage: blob, key: None, step: None };
-    let next = Next { carried, line: "bootfabric.name=a", links_blobs: true, kept: &["record", "missing"] };
+    let next = Next {
+        carried,
+        line: "bootfabric.name=a",
+        links_blobs: true,
+        kernel_state_files: &["record", "missing"],
+    };
     (0..2).for_each(|_| write_state(state.path(), &next).unwrap());
     let directory = state.path().join(NEXT_STATE);
     assert_eq!(fs::metadata(blob).unwrap().nlink(), 4);

@@ -42,7 +42,7 @@ pub(crate) struct Images {
     pub(crate) catalog: Catalog,
     pub(crate) downloaded: Reader<Downloaded>,
     /// Asks from which releases machines still download.
-    pub(crate) still_downloaded: Client<(), BTreeSet<ObjectId>>,
+    pub(crate) downloaders: Client<(), BTreeSet<ObjectId>>,
     /// Held while a command publishes through this node.
     pub(crate) publishing: Arc<Mutex<()>>,
     pub(crate) in_use: Writer<ReleaseMap>,
@@ -106,7 +106,7 @@ impl Images {
         if usage.replaced.is_empty() {
             return Observed::default();
         }
-        let downloaded = self.still_downloaded.ask(()).await.ok();
+        let downloaded = self.downloaders.ask(()).await.ok();
         let before = self.in_use.get();
         let mut observed = Observed {
             used_before: before.keys().copied().collect(),

@@ -1,13 +1,12 @@
 //! Announces which roots this node stores, and how much room it offers for more. Reads the other nodes' reports.
 //!
-//! | what the node has | how it reports that | when |
-//! |---|---|---|
-//! | room for roots that it does not run | in its [`Offer`], a part of its description in the swarm | always |
-//! | the root that it runs | in its `Offer` too | always |
-//! | a replica: a root in memory that it stores for other nodes | by a record | always |
-//! | a spare copy: a root on its disk, or one staged for a rollout | by a record | only if needed, as many nodes may have one |
+//! A node has two ways to tell others:
 //!
-//! An operator's computer writes a record for each root. A *holder* is a node that reports a root. The *keepers* of a root
+//! - Its [`Offer`], a part of its description in the swarm, says how much room it has, and whether it has the root that it runs.
+//! - A *record* names one other root that it stores. A *replica*, which it holds in memory for other nodes, always gets one.
+//!   A *spare copy*, on its disk or staged for a rollout, gets one only if needed, because many nodes may have such a copy.
+//!
+//! An operator's computer writes a record for each root. A *holder* has announced a root in either way. The *keepers* of a root
 //! are the few nodes with room that are chosen to store a replica.
 //!
 //! [`CopyReporter`] never waits for a download, so a copy that is gone is withdrawn at once. It reads `in_use`, `release`,
@@ -65,7 +64,8 @@ pub(crate) struct CopyReporter {
     pub(crate) reports: Writer<Arc<Reports>>,
 }
 
-/// The roots of which this node has a spare copy, each with the time since which it has had too few holders.
+/// The roots that have too few holders, and of which this node has a spare copy without a record yet.
+/// The value is when the root became scarce.
 type Scarce = BTreeMap<BlobId, Instant>;
 
 /// What this node has last announced.
@@ -101,9 +101,10 @@ impl Room {
     /// 4. It seems to have both room and the roots, and is chosen as a keeper again. The real keepers delete their replicas.
     fn offer(&mut self, measured_mib: u32) {
         let is_withdrawing = self.withdrawn_at.is_some_and(|at| at.elapsed() < WITHDRAWAL);
-        if self.offered_mib > 0 || !is_withdrawing {
-            self.offered_mib = measured_mib;
+        if self.offered_mib == 0 && is_withdrawing {
+            return;
         }
+        self.offered_mib = measured_mib;
     }
 }
 
@@ -124,7 +125,7 @@ impl Task for CopyReporter {
             let must_measure = has_changed || room.offered_mib == 0;
             let measured_mib = if must_measure { self.room_mib() } else { room.offered_mib };
             // Read the roots after the room, so that a deletion which has made room is noticed as a withdrawal.
-            let roots = self.roots_to_report(&mut scarce);
+            let roots = self.roots_needing_a_record(&mut scarce);
             if announced.as_ref().is_some_and(|last| !last.roots.is_subset(&roots)) {
                 room.withdrawn_at = Some(Instant::now());
             }
@@ -176,7 +177,8 @@ impl CopyReporter {
         self.offer.set(Offer { release: own.map(|own| own.id), own_root, spare_mib: room_mib });
     }
 
-    /// Returns how much of its own root this node keeps. A root that it is about to unpack and delete does not count.
+    /// Returns how much of its own root this node keeps.
+    /// A root does not count if the node is about to delete it after unpacking, or to cut it down to its share.
     fn own_root(&self, own: &KnownRelease) -> OwnRoot {
         let mode = own.release.root_mode;
         let will_shrink = self.options.drops_root(mode) || self.options.shares_root(mode).is_some();
@@ -190,9 +192,9 @@ impl CopyReporter {
     }
 
     /// Returns the roots for which this node writes a record. Replaces `scarce` with the roots that are scarce now.
-    fn roots_to_report(&self, scarce: &mut Scarce) -> BTreeSet<Hash> {
+    fn roots_needing_a_record(&self, scarce: &mut Scarce) -> BTreeSet<Hash> {
         let own = self.release.get().map(|own| own.release.root.blob);
-        let mut reported = BTreeSet::new();
+        let mut roots = BTreeSet::new();
         let earlier = std::mem::take(scarce);
         for root in self.in_use.read(roots_of) {
             let blob = root.id();
@@ -200,11 +202,11 @@ impl CopyReporter {
                 continue;
             }
             let is_spare = self.options.role.stores_on_disk() || self.staged.get() == Some(blob);
-            let is_reported = if self.options.role.is_operator() {
+            let needs_record = if self.options.role.is_operator() {
                 // There are few operators' computers, and one of them has the only copy of a new root.
                 true
             } else if own == Some(blob) {
-                // The node's description in the swarm reports its own root.
+                // The `Offer` announces this root already.
                 false
             } else if is_spare {
                 self.review_spare_copy(&root, earlier.get(&blob).copied(), scarce)
@@ -212,14 +214,14 @@ impl CopyReporter {
                 // The node holds this replica in memory for other nodes.
                 true
             };
-            if is_reported {
-                reported.insert(blob.0);
+            if needs_record {
+                roots.insert(blob.0);
             }
         }
-        reported
+        roots
     }
 
-    /// Returns whether to report the spare copy of `root`, and adds the root to `scarce` if it has too few holders.
+    /// Returns whether the spare copy of `root` needs a record, and adds the root to `scarce` if it has too few holders.
     /// `since` is when the root became scarce, if it was so at the last check.
     fn review_spare_copy(&self, root: &Root, since: Option<Instant>, scarce: &mut Scarce) -> bool {
         let nodes = self.nodes.get();
@@ -228,20 +230,23 @@ impl CopyReporter {
         let Some(me) = nodes.iter().find(|node| node.node == self.options.node) else { return false };
         match duty(copies, me.node) {
             // This node is one of the root's keepers.
-            Duty::Replicate => true,
-            // Enough other holders are keepers, or run the root, and so will not delete it.
-            Duty::Free => false,
-            // In the other cases this node must retain its copy. If it has reported the copy, it continues to.
-            Duty::Retain if copies.is_holder(me) => true,
-            // Enough other nodes have reported their copies, even if some are only spare ones.
-            Duty::Retain if copies.holders().count() >= REPLICAS => false,
-            // Each node waits for a different time, so that only a few of those with a spare copy report it.
-            Duty::Retain => {
-                let since = since.unwrap_or_else(Instant::now);
-                scarce.insert(root.id(), since);
-                since.elapsed() >= report_delay(copies, me)
-            }
+            Duty::Replicate => return true,
+            // There are enough lasting copies: those of keepers, and of machines that run the root.
+            Duty::Free => return false,
+            Duty::Retain => {}
         }
+        // Lasting copies are missing, so spare ones must fill the gap. A record that this node has written stays.
+        if copies.is_holder(me) {
+            return true;
+        }
+        // The spare copies of other nodes have filled it.
+        if copies.holders().count() >= REPLICAS {
+            return false;
+        }
+        // Each node waits for a different time, so that only a few of those with a spare copy write a record.
+        let since = since.unwrap_or_else(Instant::now);
+        scarce.insert(root.id(), since);
+        since.elapsed() >= report_delay(copies, me)
     }
 
     /// Returns the memory that this node offers for roots that it does not run. With none, other nodes take over its roots.

@@ -80,7 +80,7 @@ impl BootPlanner {
             let carried = next.carried(&key, Some(&step));
             soft_reboot::prepare(
                 &state,
-                &Next { carried, line: &next.line, links_blobs, kept: &[LOADED_MODULES] },
+                &Next { carried, line: &next.line, links_blobs, kernel_state_files: &[LOADED_MODULES] },
             )
         })
         .await?

@@ -1,16 +1,13 @@
 //! Starts the tasks that download this machine's release, configure its system and upgrade it.
 //!
-//! Most of this file hands each task the channels that it reads and writes. The node's role decides which tasks start:
+//! Most of this file hands each task the channels that it reads and writes. Every node starts the tasks for downloads and
+//! for the network. Further tasks depend on methods of its `Role`, of which several can be true:
 //!
-//! | role | is that of | further tasks |
-//! |---|---|---|
-//! | any | all nodes, also on an operator's computer | downloads, network checks |
-//! | `configures_system` | a node that applies the configuration to its machine | `SystemSync` and its helpers |
-//! | `serves_first_stage` | the node that PID 1 of the first stage has started | the commands of PID 1 |
-//! | `manages_machine` | the node of a machine that the fabric has booted | leases, health checks, rollouts |
+//! - `manages_machine`: the fabric has booted this machine. The node renews leases, checks health and follows rollouts.
+//! - `configures_system`: the node applies the configuration. If it also `serves_first_stage`, it takes commands from PID 1.
 //!
-//! There are two kinds of settings. `read.settings` are the fabric's active ones. `read.own_settings` are those of this
-//! machine, which differ while it tries a new configuration in waves. Each task calls the kind that it needs `settings`.
+//! `read.settings` are the fabric's active settings. `read.own_settings` are those of this machine, which differ while it
+//! tries a new configuration in waves. A task's field `settings` may be either: see what it is given here.
 
 use std::collections::BTreeSet;
 use std::path::PathBuf;
@@ -82,7 +79,8 @@ impl Wiring {
             release: read.release.clone(),
             share: write.share,
         });
-        let (still_downloaded, requests) = requests();
+        // `Images` asks `Downloaders` which releases other machines are still downloading.
+        let (downloaders, requests) = requests();
         self.tasks.spawn(Downloaders {
             swarm: self.swarm.clone(),
             mac: options.mac,
@@ -97,7 +95,7 @@ impl Wiring {
             fetcher: self.fetcher(),
             catalog: self.catalog(),
             downloaded: read.downloaded.clone(),
-            still_downloaded,
+            downloaders,
             publishing: Arc::clone(&self.publishing),
             in_use: write.in_use,
             held: write.held,
