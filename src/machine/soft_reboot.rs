@@ -5,14 +5,14 @@
 //!
 //! The blobs are not copied. They stay on the tmpfs of the node's state directory, which is mounted into the next root:
 //!
-//! | path in `/run/nextroot` | content |
-//! |---|---|
-//! | `/` | the unpacked first stage |
-//! | [`carry::DIRECTORY`] | the node's key and its step in a rollout, where the first stage finds them after kexec too |
-//! | [`PASSED_STATE`] | the current state directory |
-//! | [`NEXT_STATE`] in that directory | the state that the next boot starts with |
-//! | [`carry::DIRECTORY`] in that one | hard links to the blobs, which cannot be in `/` because that is another filesystem |
-//! | [`PASSED_PROGRAM`] | the directory of the running program |
+//! ```text
+//! /run/nextroot/              the unpacked first stage
+//!     carried/                the node's key and its step in a rollout, as after kexec
+//!     passed/bin/             the directory of the running program
+//!     passed/state/           the current state directory
+//!         next-state/         the state that the next boot starts with
+//!             carried/        hard links to the blobs, which must be on the same filesystem
+//! ```
 
 pub mod devices;
 pub mod obstacles;
@@ -34,7 +34,7 @@ use crate::first_stage::each_entry;
 const NEXT_ROOT: &str = "/run/nextroot";
 /// A marker file in each first stage, by which [`discard`] recognises a next root as ours.
 /// The previous release, 0.6.0, also needs it: its nodes soft-reboot only into a first stage that has the file.
-pub const SUPPORTED: &str = "etc/bootfabric/soft-reboot";
+pub const OWN_ROOT_MARKER: &str = "etc/bootfabric/soft-reboot";
 /// A second marker file in each first stage. Nodes of 0.6.0 require it for a soft reboot while a volume is active.
 pub const KEEPS_DEVICES: &str = "etc/bootfabric/soft-reboot-devices";
 /// Where the next first stage finds the previous state directory.
@@ -89,7 +89,7 @@ pub fn prepare(state: &Path, next: &Next<'_>) -> anyhow::Result<()> {
 
 /// Removes the root that [`prepare`] has made, if any. Otherwise `systemctl reboot` would start it.
 pub fn discard(state: &Path) {
-    if Path::new(NEXT_ROOT).join(SUPPORTED).exists() {
+    if Path::new(NEXT_ROOT).join(OWN_ROOT_MARKER).exists() {
         remove(state);
     }
 }

@@ -1,10 +1,8 @@
-//! Heads: names for objects. The store keeps the object that a head names, and everything that this object names.
+//! Heads: names for objects. Garbage collection keeps the object of each head, and everything that this object refers to.
 //!
-//! A newly added item is marked as *recent*, which protects it from garbage collection until a head names it. Setting a
-//! head clears the marks of its object and of all that this names: the head protects them now. Replacing or removing a
-//! head clears those of the old object too, so that the next collection can free it.
-//!
-//! The exception is a head whose name begins with [`REMOVED`]: it protects only the object itself.
+//! A newly added item is marked as *recent*, which protects it until it has a head. Setting a head therefore clears the
+//! marks of the object and its references. Replacing or removing a head also clears the marks of the old object and its
+//! references, so that the next collection can free them.
 //!
 //! These names are local to the store. The [signed heads](crate::heads) are different: all nodes of a fabric share
 //! them, and the store only saves them across restarts, in one file.
@@ -19,8 +17,9 @@ use super::item::Item;
 use super::named::Names;
 use crate::id::ObjectId;
 
-/// Prefix of heads that keep only their object, not what it names.
-/// Release 0.1.0 wrote such a head to record that an image was removed.
+/// Prefix of heads that keep only their object, not what it refers to.
+///
+/// Release 0.1.0 wrote such a head to record that an image was removed. Today only tests write one, to imitate its stores.
 pub const REMOVED: &str = "removed.";
 
 /// Maximum number of heads in a store: one for each image and a few for the fabric.
@@ -39,7 +38,7 @@ impl Store {
         self.change(|| {
             let before = self.head(name).ok().flatten();
             self.heads_dir().write(name, &format!("{object}\n"))?;
-            // A `REMOVED` head protects no blobs. So leave their marks: another task may be adding the same blobs.
+            // A `REMOVED` head does not take over the protection of any blob, so the marks stay.
             if !name.starts_with(REMOVED) {
                 self.clear_recent(before.iter().chain([object]).map(|&object| Item::Object(object)));
             }
@@ -73,7 +72,6 @@ impl Store {
         self.change(|| {
             let before = self.head(name).ok().flatten();
             let existed = self.heads_dir().remove(name)?;
-            // For any kind of head: the caller wants to be rid of the object.
             self.clear_recent(before.map(Item::Object));
             Ok(existed)
         })

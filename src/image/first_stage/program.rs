@@ -103,7 +103,7 @@ impl Program {
             (EDITION_FILE, format!("{EDITION}\n").into_bytes()),
             // Nodes and commands of 0.6.0 look for these.
             (SEALABLE, Vec::new()),
-            (machine::soft_reboot::SUPPORTED, Vec::new()),
+            (machine::soft_reboot::OWN_ROOT_MARKER, Vec::new()),
             (machine::soft_reboot::KEEPS_DEVICES, Vec::new()),
         ];
         for (name, content) in described {

@@ -44,7 +44,7 @@ fn root_with(more: &[(&str, u32, &str)]) -> anyhow::Result<tempfile::TempDir> {
 
 #[test]
 fn the_next_root_starts_the_first_stage_with_key_and_step() {
-    let root = root_with(&[(SUPPORTED, FILE, "")]).unwrap();
+    let root = root_with(&[(OWN_ROOT_MARKER, FILE, "")]).unwrap();
     let read = |name: &str| fs::read_to_string(root.path().join(name)).unwrap();
     assert_eq!(
         ["sbin/init", "carried/node.key", "carried/step.json"].map(read),

@@ -126,7 +126,8 @@ impl Task for CopyReporter {
             let measured_mib = if must_measure { self.room_mib() } else { room.offered_mib };
             // Read the roots after the room, so that a deletion which has made room is noticed as a withdrawal.
             let roots = self.roots_needing_a_record(&mut scarce);
-            if announced.as_ref().is_some_and(|last| !last.roots.is_subset(&roots)) {
+            let has_withdrawn_a_root = announced.as_ref().is_some_and(|last| !last.roots.is_subset(&roots));
+            if has_withdrawn_a_root {
                 room.withdrawn_at = Some(Instant::now());
             }
             room.offer(measured_mib);
@@ -231,15 +232,16 @@ impl CopyReporter {
         match duty(copies, me.node) {
             // This node is one of the root's keepers.
             Duty::Replicate => return true,
-            // There are enough lasting copies: those of keepers, and of machines that run the root.
+            // Enough keepers, or machines that run the root, have it.
             Duty::Free => return false,
+            // Too few of them have it, so spare copies must fill the gap.
             Duty::Retain => {}
         }
-        // Lasting copies are missing, so spare ones must fill the gap. A record that this node has written stays.
-        if copies.is_holder(me) {
+        let has_written_record = copies.is_holder(me);
+        if has_written_record {
             return true;
         }
-        // The spare copies of other nodes have filled it.
+        // The spare copies of other nodes have filled the gap.
         if copies.holders().count() >= REPLICAS {
             return false;
         }
