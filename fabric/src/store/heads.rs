@@ -1,8 +1,8 @@
 //! Heads: names for objects. Garbage collection keeps the object of each head, and everything that this object refers to.
 //!
-//! A newly added item is marked as *recent*, which protects it until it has a head. Setting a head therefore clears the
-//! marks of the object and its references. Replacing or removing a head also clears the marks of the old object and its
-//! references, so that the next collection can free them.
+//! Adding an item marks it as *recent*, even if the store has it already. The mark protects the item until a head does, so
+//! setting a head clears the marks of its object and of that object's references. The object may be added and marked again
+//! later. So when it loses its head, the marks are cleared once more, and the next collection can free it.
 //!
 //! These names are local to the store. The [signed heads](crate::heads) are different: all nodes of a fabric share
 //! them, and the store only saves them across restarts, in one file.
@@ -38,7 +38,7 @@ impl Store {
         self.change(|| {
             let before = self.head(name).ok().flatten();
             self.heads_dir().write(name, &format!("{object}\n"))?;
-            // A `REMOVED` head does not take over the protection of any blob, so the marks stay.
+            // A `REMOVED` head keeps no blobs, neither the old object's nor the new one's. So it leaves all marks alone.
             if !name.starts_with(REMOVED) {
                 self.clear_recent(before.iter().chain([object]).map(|&object| Item::Object(object)));
             }

@@ -1,13 +1,17 @@
 //! Announces which roots this node stores, and how much room it offers for more. Reads the other nodes' reports.
 //!
-//! A node has two ways to tell others:
+//! A node announces things in its [`Offer`], which is a part of its description in the swarm, or in a record for each root:
 //!
-//! - Its [`Offer`], a part of its description in the swarm, says how much room it has, and whether it has the root that it runs.
-//! - A *record* names one other root that it stores. A *replica*, which it holds in memory for other nodes, always gets one.
-//!   A *spare copy*, on its disk or staged for a rollout, gets one only if needed, because many nodes may have such a copy.
+//! | what the node has | announced in |
+//! |---|---|
+//! | free room | its `Offer` |
+//! | the root that its machine runs | its `Offer` |
+//! | any root, on an operator's computer | a record |
+//! | a root that it holds in memory only for other nodes | a record |
+//! | a *spare copy*: a root that is on its disk anyway, or staged for a rollout | a record, in the two cases below |
 //!
-//! An operator's computer writes a record for each root. A *holder* has announced a root in either way. The *keepers* of a root
-//! are the few nodes with room that are chosen to store a replica.
+//! Thousands of nodes may have a spare copy. One gets a record only if the node is among the root's *keepers*, the few nodes
+//! that are chosen to store it, or if too few nodes have announced the root. A node that has announced a root is a *holder*.
 //!
 //! [`CopyReporter`] never waits for a download, so a copy that is gone is withdrawn at once. It reads `in_use`, `release`,
 //! `downloaded`, `phase`, `share`, `staged`, `replicas`, `step`, `fitness`, the topic of holders, and the swarm's members.
@@ -91,7 +95,7 @@ struct Room {
 }
 
 impl Room {
-    /// Offers `measured_mib`.
+    /// Offers `measured_mib`. `has_withdrawn_a_root` says that the node has just stopped announcing a root.
     ///
     /// But an offer of zero stays for [`WITHDRAWAL`] after the node has stopped reporting a root, to prevent this race:
     ///
@@ -99,7 +103,10 @@ impl Room {
     /// 2. It deletes its replicas, withdraws their records, and has room again.
     /// 3. Its new offer arrives first, because descriptions spread faster than records.
     /// 4. It seems to have both room and the roots, and is chosen as a keeper again. The real keepers delete their replicas.
-    fn offer(&mut self, measured_mib: u32) {
+    fn update(&mut self, measured_mib: u32, has_withdrawn_a_root: bool) {
+        if has_withdrawn_a_root {
+            self.withdrawn_at = Some(Instant::now());
+        }
         let is_withdrawing = self.withdrawn_at.is_some_and(|at| at.elapsed() < WITHDRAWAL);
         if self.offered_mib == 0 && is_withdrawing {
             return;
@@ -124,13 +131,10 @@ impl Task for CopyReporter {
             // announcing new offers.
             let must_measure = has_changed || room.offered_mib == 0;
             let measured_mib = if must_measure { self.room_mib() } else { room.offered_mib };
-            // Read the roots after the room, so that a deletion which has made room is noticed as a withdrawal.
+            // Measure first. If a deletion has made room, `Room::update` then sees its withdrawal in the same pass.
             let roots = self.roots_needing_a_record(&mut scarce);
             let has_withdrawn_a_root = announced.as_ref().is_some_and(|last| !last.roots.is_subset(&roots));
-            if has_withdrawn_a_root {
-                room.withdrawn_at = Some(Instant::now());
-            }
-            room.offer(measured_mib);
+            room.update(measured_mib, has_withdrawn_a_root);
             self.publish_offer(room.offered_mib);
 
             let revision = self.holders.revision();
@@ -175,7 +179,7 @@ impl CopyReporter {
     fn publish_offer(&self, room_mib: u32) {
         let own = self.release.get();
         let own_root = own.as_ref().map_or(OwnRoot::Missing, |own| self.own_root(own));
-        self.offer.set(Offer { release: own.map(|own| own.id), own_root, spare_mib: room_mib });
+        self.offer.set(Offer { release: own.map(|own| own.id), own_root, room_mib });
     }
 
     /// Returns how much of its own root this node keeps.

@@ -25,10 +25,11 @@ impl Task for Announcer {
         loop {
             let has_started = self.services.read(|services| services.serves_boot && services.dhcp.is_some());
             let boots = has_started && self.fitness.read(Fitness::answers);
-            let Offer { release, own_root, spare_mib } = self.offer.get();
+            let Offer { release, own_root, room_mib } = self.offer.get();
             let keeping = self.me.keeping.map(|keeping| RetentionInfo { own_root, ..keeping });
             let http_port = self.services.read(|services| services.http_port);
-            let me = MemberInfo { boots, http_port, release, spare_mib, keeping, ..self.me.clone() };
+            let me =
+                MemberInfo { boots, http_port, release, spare_mib: room_mib, keeping, ..self.me.clone() };
             if let Err(error) = self.swarm.update_me(me).await {
                 tracing::warn!(%error, "this node's description is not valid");
             }

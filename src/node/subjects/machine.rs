@@ -79,7 +79,7 @@ pub(crate) struct Offer {
     /// How much this node has of the root of that release.
     pub(crate) own_root: OwnRoot,
     /// Memory for roots that this node does not run.
-    pub(crate) spare_mib: u32,
+    pub(crate) room_mib: u32,
 }
 
 /// How far the configuration is applied here.

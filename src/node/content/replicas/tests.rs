@@ -148,7 +148,7 @@ impl Site {
         });
         node.announce(reporter.offer.reader(), |offer: &Offer, info| {
             info.release = offer.release;
-            info.spare_mib = offer.spare_mib;
+            info.spare_mib = offer.room_mib;
         });
         node.spawn(reporter);
         Machine { node, store }

@@ -225,7 +225,7 @@ impl StateWriter {
                 .unwrap_or_else(|| options.name.clone()),
             address: Some(options.address.addr()),
             stage,
-            spare_mib: self.offer.get().spare_mib,
+            spare_mib: self.offer.get().room_mib,
             configured: configured.generation,
             config: self.settings_problem.get().map_or(configured.progress, ConfigProgress::Failed),
             needs_reboot: !configured.until_reboot.is_empty(),
