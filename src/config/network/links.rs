@@ -371,7 +371,8 @@ pub fn steps(old: &Links, new: &Links) -> Vec<Step> {
             steps.push(Step::SetMode(name.clone(), link.mode.unwrap_or_default()));
         }
         let mtu = if has_new_mode { Some(ETHERNET_MTU) } else { mtu };
-        let may_have_drivers_mtu = has_new_mode || before.is_none_or(|before| !before.forces_ethernet_mtu);
+        // On an interface that was set up earlier, `repair` compares the MTU with the kernel's.
+        let may_have_drivers_mtu = has_new_mode || before.is_none();
         let needs_mtu = mtu != Some(link.mtu) || (link.forces_ethernet_mtu && may_have_drivers_mtu);
         if needs_mtu && !is_bond(new, link) {
             steps.push(Step::SetMtu(name.clone(), link.mtu));

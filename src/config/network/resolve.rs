@@ -194,7 +194,8 @@ impl<F: Fn(&str) -> Result<String, String>> Resolver<'_, F> {
                 link.rules.insert(Rule { from: address.addr(), table });
             }
         }
-        if self.links.insert(kernel_name.clone(), link).is_some_and(|old| old != Link::port()) {
+        let has_settings = |old: Link| Link { forces_ethernet_mtu: false, ..old } != Link::port();
+        if self.links.insert(kernel_name.clone(), link).is_some_and(has_settings) {
             return Err(format!("{kernel_name} already has an entry: merge the two"));
         }
         Ok(())
@@ -455,7 +456,7 @@ mod tests {
             |old: &Links, new: &Links| steps(old, new).contains(&Step::SetMtu("eth1".into(), 1500));
         let forced = links("mtu = 1500");
         assert!(sets_mtu(&Links::new(), &forced));
-        assert!(sets_mtu(&links(""), &forced));
+        assert!(!sets_mtu(&links(""), &forced), "the state of an earlier release would need a change");
         assert!(sets_mtu(&forced, &links("mtu = 1500, mode = 'connected'")));
         assert!(!sets_mtu(&forced, &forced));
         assert!(!sets_mtu(&Links::new(), &links("mode = 'connected'")));

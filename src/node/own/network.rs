@@ -185,14 +185,20 @@ impl Network {
             links.iter().filter(|(_, link)| link.dhcp).map(|(name, _)| name.clone()).collect()
         };
         if steps(&state.links, &next).is_empty() && by_dhcp(&state.links) == by_dhcp(&next) {
-            // An entry may have got another name, or another NIC of the same name.
+            // An entry may have got another name, another NIC of the same name, or `mtu = 1500`.
+            let mut forces_new_mtu = false;
             for (name, link) in &mut state.links {
                 let Some(planned) = next.get(name) else { continue };
                 link.entry.clone_from(&planned.entry);
                 link.nic.clone_from(&planned.nic);
+                forces_new_mtu |= planned.forces_ethernet_mtu && !link.forces_ethernet_mtu;
+                link.forces_ethernet_mtu = planned.forces_ethernet_mtu;
             }
             state.awaited = awaited;
             state.write(directory)?;
+            if forces_new_mtu {
+                self.repair().await;
+            }
             return Ok(Outcome { problems, standing: Confirmation::of(&state) });
         }
         if !adds_late_nics(&state, &next) && !self.may_lose_network(changes).await {

@@ -141,6 +141,15 @@ fn a_bond_gets_its_hardware_address_before_its_first_port_returns() {
     assert_eq!(compare(&links, &observed).steps.first(), Some(&restores));
 }
 
+#[test]
+fn the_mtu_of_a_driver_stays_unless_the_entry_has_one() {
+    for (mtu, expected) in [("", vec![]), ("mtu = 1500,", vec![Step::SetMtu("ib0".into(), 1500)])] {
+        let (links, mut observed) = applied(&format!("ib = {{{mtu} ports = 'ib0'}}"));
+        seen(&mut observed, "ib0").mtu = 2044;
+        assert_eq!(compare(&links, &observed).steps, expected);
+    }
+}
+
 proptest! {
     #[test]
     fn exactly_the_undone_settings_are_restored(text in any_network(), seed in any::<u64>()) {

@@ -215,7 +215,7 @@ impl Wiring {
             // Without rollouts, this machine never tries a candidate, so it always wants the active settings.
             write.wanted.set(Wanted::Active);
         }
-        // With Secure Boot, a short-lived node first checks that the machine has booted the right image. It needs no lease.
+        // After a boot from a signed image, a short-lived node first checks that it is the right image. It needs no lease.
         let only_checks_image = self.options.image_to_check.is_some();
         if let Some(identity) = self.options.dhcp_identity()
             && role.manages_machine()
