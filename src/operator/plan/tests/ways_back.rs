@@ -7,7 +7,7 @@ use rollout::ALL;
 use crate::author::{Approver, Author};
 use crate::plan::tests::bench::{Bench, EVERY, listing, set_config};
 use crate::plan::{Plan, Question, Refused, plan};
-use crate::request::{Checks, Request, SetConfig, UndoConfig, Waves};
+use crate::request::{Checks, Harm, Request, SetConfig, UndoConfig, Waves};
 
 fn files(fields: &str) -> String {
     listing(fields, EVERY)
@@ -131,12 +131,13 @@ fn the_same_files_are_signed_again_only_for_a_machine_that_has_failed_or_differs
 /// The undo cannot restore the removed build, so it signs the active files again instead of reversing the waves.
 #[test]
 fn a_job_does_not_repeat_undone_waves_whose_files_pin_a_removed_version() {
-    const PINNED: &str = "all.image = 'node@2'";
+    const PINNED: &str = "all.image = 'os@2'";
     let harmful = format!("{PINNED}\nall.timezone = 'UTC'");
     let bench = Bench::new("");
     bench.set(&files(PINNED), &[]).unwrap();
     bench.remove("2", true).unwrap();
-    bench.run(in_waves(&harmful)).unwrap();
+    let request = SetConfig { waves: Some(Waves::default()), ..set_config(&files(&harmful), Harm::ALL) };
+    bench.run(Request::SetConfig(Box::new(request))).unwrap();
     bench.run(undo()).unwrap();
     assert!(!bench.fabric().waves().is_some_and(|waves| waves.is_back()), "the waves are reversed");
     let why = outdated(propose(&bench, &harmful, None));
