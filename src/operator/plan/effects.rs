@@ -3,6 +3,7 @@
 //! It compares each machine's `Prospect` before and after the change: what the machine would get at a cold start, and
 //! which obstacles would stop its boot.
 
+use std::cell::LazyCell;
 use std::collections::{BTreeMap, BTreeSet, HashSet};
 use std::fmt;
 
@@ -19,7 +20,7 @@ use rollout::{ALL, Action, RestartBy, Rollout};
 use super::{Harm, Refused};
 use crate::cold_start::{ColdStart, NeedReason, Obstacle, Prospect, Withheld, holds_pool_address, is_member};
 use crate::machines::{Machine, Stage, System};
-use crate::marks::Kind;
+use crate::marks::{self, Kind};
 use crate::rollouts::Choices;
 use crate::view::View;
 
@@ -242,9 +243,10 @@ fn expected(view: &View<'_>, before: &Choices<'_>) -> Vec<Machine> {
     machines
 }
 
-/// Returns the `machines` with the names and the addresses that they have `after` the change.
+/// Returns the `machines` with the names, addresses and marks that they have `after` the change.
 ///
 /// A machine that is listed only by UUID or client identifier takes the name that `after` gives it.
+/// A replaced machine with a UUID stands for its new hardware, which has no mark and so needs an address.
 /// An operator's computer with a pool address takes the first address of the new pool.
 fn carried_over(
     machines: &[Machine],
@@ -252,12 +254,20 @@ fn carried_over(
     [before, after]: [&Choices<'_>; 2],
 ) -> Vec<Machine> {
     let new_names = before.configuration.names_in(&after.configuration);
+    let listed_macs: LazyCell<HashSet<Mac>, _> = LazyCell::new(|| {
+        after.configuration.by_hardware().filter_map(|(key, _)| key.mac().map(Mac)).collect()
+    });
     let mut machines = machines.to_vec();
     for (machine, prospect) in machines.iter_mut().zip(old) {
         if let Some(name) = prospect.listed_as.and_then(|name| new_names.get(name))
             && !prospect.is_nic_listed
         {
             machine.name = (*name).to_owned();
+        }
+        let loses_mark = machine.mark.is_some() && marks::kind(&after.heads, &machine.name).is_none();
+        if loses_mark && prospect.is_nic_listed && machine.mac.is_some_and(|mac| !listed_macs.contains(&mac))
+        {
+            machine.mark = None;
         }
         if machine.stage == Stage::Operator
             && before.configuration.subnets().any(|subnet| holds_pool_address(machine, subnet))

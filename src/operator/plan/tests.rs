@@ -109,6 +109,18 @@ fn renaming_is_no_harm_for_machines_with_a_uuid_or_a_membership_by_hand() {
 }
 
 #[test]
+fn new_hardware_needs_an_address_although_the_old_one_was_in_repair() {
+    let top = format!("{BY_LIST}\nsubnet.'10.77.0.0/22'.pools = '10.77.0.101-10.77.0.103'");
+    let mut bench = Bench::new(BY_LIST);
+    bench.run(Request::Mark { range: "m4".into(), kind: Some(Kind::Repair), reason: None }).unwrap();
+    bench.machines[3] = Machine { is_online: false, mark: Some(Kind::Repair), ..bench.machines[3].clone() };
+    let small_pool = listing(&top, EVERY);
+    bench.set(&small_pool, &[]).unwrap();
+    let replaced = small_pool.replace("00:00:04", "00:01:04").replace("3704", "3714");
+    assert_eq!(harms(bench.set(&replaced, &[])), [Harm::Unbootable]);
+}
+
+#[test]
 fn machines_that_have_left_need_no_address() {
     let mut bench = Bench::new("");
     bench.set(&listing("", &[1, 2]), &[]).unwrap();
